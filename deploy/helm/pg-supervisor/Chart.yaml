@@ -1,0 +1,7 @@
+apiVersion: v2
+name: pg-supervisor
+description: "Background jobs in PostgreSQL: jobs commit with your data, a supervisor runs them."
+type: application
+version: 0.2.0
+appVersion: "0.2.0"
+keywords: [postgresql, jobs, queue, outbox]

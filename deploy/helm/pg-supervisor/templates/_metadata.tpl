@@ -1,0 +1,44 @@
+{{/* Names and labels. A template with several arguments takes a dict, whose "root" is the chart's context. */}}
+
+{{- define "pg-supervisor.name" -}}
+{{- $release := .Release.Name -}}
+{{- .Values.fullnameOverride | default (ternary $release (print $release "-supervisor") (contains "supervisor" $release)) -}}
+{{- end }}
+
+{{/* Selects the pods of one "component", or all pods without it. Kubernetes cannot change a Deployment's selector. */}}
+{{- define "pg-supervisor.selector" -}}
+app.kubernetes.io/name: pg-supervisor
+{{- if and .root.Values.selectByInstance (not .root.Values.kustomize) }}
+app.kubernetes.io/instance: {{ quote .root.Release.Name }}
+{{- end }}
+{{- with .component }}
+app.kubernetes.io/component: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/*
+An object's metadata. Optional: "suffix" of the name, "component", more "labels" and "annotations".
+"late" makes Argo CD apply the object after the migration.
+*/}}
+{{- define "pg-supervisor.metadata" -}}
+metadata:
+  name: {{ list (include "pg-supervisor.name" .root) .suffix | compact | join "-" }}
+  {{- if not .root.Values.kustomize }}
+  namespace: {{ quote .root.Release.Namespace }}
+  {{- end }}
+  labels:
+    {{- include "pg-supervisor.selector" . | nindent 4 }}
+    app.kubernetes.io/part-of: pg-supervisor
+    {{- if not .root.Values.kustomize }}
+    app.kubernetes.io/managed-by: {{ .root.Release.Service }}
+    helm.sh/chart: {{ print .root.Chart.Name "-" .root.Chart.Version | replace "+" "_" }}
+    {{- end }}
+    {{- with .labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- if or .late .annotations }}
+  annotations:
+    {{- if .late }}
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
+    {{- end }}
+    {{- with .annotations }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,124 @@
+{{/* What the pods have in common. "own" is the part of the values that belongs to the "component". */}}
+
+{{- define "pg-supervisor.podMetadata" -}}
+{{- $values := .root.Values -}}
+{{- $annotations := dict "kubectl.kubernetes.io/default-container" .component -}}
+{{- if has .component (list "supervisor" "relay") -}}
+{{- $_ := merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9090" "prometheus.io/path" "/metrics") -}}
+{{- end -}}
+{{- if not $values.kustomize -}}
+{{- $_ := set $annotations "checksum/settings" (include "pg-supervisor.settings" .root | sha256sum) -}}
+{{- end -}}
+metadata:
+  labels:
+    {{- include "pg-supervisor.selector" . | nindent 4 }}
+    app.kubernetes.io/part-of: pg-supervisor
+    {{- with $values.podLabels }}{{ toYaml . | nindent 4 }}{{ end }}
+  annotations:
+    {{- mergeOverwrite $annotations $values.podAnnotations | toYaml | nindent 4 }}
+{{- end }}
+
+{{/* The start of a pod's spec. Optional: another "account", and the topology keys to "spread" the pods over. */}}
+{{- define "pg-supervisor.pod" -}}
+{{- $values := .root.Values -}}
+serviceAccountName: {{ coalesce $values.serviceAccount.existing .account (include "pg-supervisor.name" .root) | toYaml }}
+automountServiceAccountToken: false
+# Otherwise Kubernetes sets variables SUPERVISOR_... for a Service of this name.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml $values.podSecurityContext | nindent 2 }}
+{{- range $key, $value := pick $values "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- if $value }}{{ dict $key $value | toYaml | nindent 0 }}{{ end }}
+{{- end }}
+{{- with .spread }}
+topologySpreadConstraints:
+  {{- range . }}
+  - maxSkew: 1
+    topologyKey: {{ . }}
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels:
+        {{- include "pg-supervisor.selector" $ | nindent 8 }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A container up to its first variables; the caller may add more. Optional: the ConfigMap with its "settings". */}}
+{{- define "pg-supervisor.container" -}}
+{{- $values := .root.Values -}}
+{{- $tag := ternary "" ($values.image.tag | default .root.Chart.AppVersion) $values.kustomize -}}
+{{- $image := list $values.image.repository $tag | compact | join ":" -}}
+image: {{ list $image $values.image.digest | compact | join "@" | toYaml }}
+imagePullPolicy: {{ $values.image.pullPolicy }}
+args: {{ .own.args | default (list .component) | toJson }}
+resources:
+  {{- toYaml .own.resources | nindent 2 }}
+securityContext:
+  {{- toYaml $values.securityContext | nindent 2 }}
+{{- if or .settings $values.envFrom }}
+envFrom:
+  {{- /* The last source wins, and the grace period was checked against the settings. */}}
+  {{- with $values.envFrom }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- with .settings }}
+  - configMapRef:
+      name: {{ . }}
+  {{- end }}
+{{- end }}
+env:
+  {{- with $values.env }}{{ toYaml . | nindent 2 }}{{ end }}
+  - name: SUPERVISOR_DATABASE_URL_FILE
+    value: /run/secrets/supervisor/{{ .own.database.key | default $values.database.key }}
+{{- end }}
+
+{{- define "pg-supervisor.probes" -}}
+ports:
+  - name: health
+    containerPort: 9090
+# /livez asks neither the database nor a broker, because a restart cannot end their outage. /readyz does.
+startupProbe:
+  httpGet: {path: /livez, port: health}
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 60
+livenessProbe:
+  httpGet: {path: /livez, port: health}
+  periodSeconds: 10
+  timeoutSeconds: 3
+  failureThreshold: 3
+readinessProbe:
+  httpGet: {path: /readyz, port: health}
+  periodSeconds: 3
+  timeoutSeconds: 2
+  failureThreshold: 2
+{{- end }}
+
+{{/* The container's mounts, then the pod's volumes. Optional: one more "secret", a dict of volume, folder and name. */}}
+{{- define "pg-supervisor.volumes" -}}
+{{- $values := .root.Values -}}
+{{- $database := dict "volume" "database" "folder" "supervisor" "name" (.own.database.secret | default $values.database.secret) -}}
+{{- $secrets := list $database .secret | compact -}}
+{{- $runs := has .component (list "supervisor" "relay") -}}
+{{ indent 4 "volumeMounts:" }}
+      {{- range $secrets }}
+      - {name: {{ .volume }}, mountPath: /run/secrets/{{ .folder }}, readOnly: true}
+      {{- end }}
+      {{- if $runs }}
+      - {name: run, mountPath: /run/supervisor}
+      {{- end }}
+      - {name: tmp, mountPath: /tmp}
+      {{- with $values.volumeMounts }}{{ toYaml . | nindent 6 }}{{ end }}
+volumes:
+  {{- range $secrets }}
+  - name: {{ .volume }}
+    secret:
+      secretName: {{ toYaml .name }}
+      defaultMode: 0440
+  {{- end }}
+  {{- if $runs }}
+  - name: run
+    emptyDir: {medium: Memory, sizeLimit: 64Mi}
+  {{- end }}
+  - name: tmp
+    emptyDir: {sizeLimit: {{ .own.tmpSize | default "64Mi" }}}
+  {{- with $values.volumes }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}

@@ -1,0 +1,89 @@
+{{- $name := include "pg-supervisor.name" . }}
+{{- $metadata := include "pg-supervisor.metadata" (dict "root" . "late" true) }}
+{{- with .Values.autoscaling }}
+
+{{- if eq .scaler "hpa" }}
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+{{ $metadata }}
+spec:
+  scaleTargetRef:
+    apiVersion: apps/v1
+    kind: Deployment
+    name: {{ $name }}
+  minReplicas: {{ .minReplicas }}
+  maxReplicas: {{ .maxReplicas }}
+  metrics:
+    - type: External
+      external:
+        metric:
+          name: supervisor_queue_oldest_due_seconds
+        target:
+          type: Value
+          # Seconds that due jobs may wait.
+          value: {{ quote .targetAgeSeconds }}
+  behavior:
+    {{- toYaml .behavior | nindent 4 }}
+
+{{- else if hasPrefix "keda-" .scaler }}
+apiVersion: keda.sh/v1alpha1
+kind: ScaledObject
+{{ $metadata }}
+spec:
+  scaleTargetRef:
+    name: {{ $name }}
+  minReplicaCount: {{ .minReplicas }}
+  maxReplicaCount: {{ .maxReplicas }}
+  pollingInterval: 15
+  cooldownPeriod: 300
+  advanced:
+    horizontalPodAutoscalerConfig:
+      behavior:
+        {{- toYaml .behavior | nindent 8 }}
+  # Without an answer, keep the current pods, and at least so many.
+  fallback:
+    failureThreshold: 4
+    replicas: {{ .fallbackReplicas }}
+    behavior: currentReplicasIfHigher
+  triggers:
+  {{- if eq .scaler "keda-prometheus" }}
+    - type: prometheus
+      metricType: Value
+      metadata:
+        serverAddress: {{ quote .prometheus.address }}
+        query: {{ quote .prometheus.query }}
+        # Seconds that due jobs may wait.
+        threshold: {{ quote .targetAgeSeconds }}
+        activationThreshold: "1"
+  {{- else }}
+    {{- $schema := $.Values.settings.SUPERVISOR_SCHEMA | default "supervisor" | replace `"` `""` }}
+    - type: postgresql
+      metricType: Value
+      authenticationRef:
+        name: {{ $name }}-database
+      metadata:
+        # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
+        query: >-
+          select coalesce(max(extract(epoch from clock_timestamp() - due.run_at)), 0)::float8
+          from "{{ $schema }}".lane l
+          cross join lateral (
+            select j.run_at from "{{ $schema }}".job j
+            where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= now()
+              and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
+            order by j.run_at, j.id + 0 limit 1
+          ) due
+        targetQueryValue: {{ quote .targetAgeSeconds }}
+        activationTargetQueryValue: "1"
+---
+apiVersion: keda.sh/v1alpha1
+kind: TriggerAuthentication
+{{ include "pg-supervisor.metadata" (dict "root" $ "suffix" "database") }}
+spec:
+  secretTargetRef:
+    - parameter: connection
+      name: {{ toYaml $.Values.database.secret }}
+      key: {{ toYaml $.Values.database.key }}
+  {{- end }}
+{{- end }}
+
+{{- end }}

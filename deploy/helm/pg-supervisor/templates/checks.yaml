@@ -1,0 +1,48 @@
+{{- /* Refuses values that the schema allows but that cannot work. Renders nothing. */ -}}
+
+{{- $name := include "pg-supervisor.name" . }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,51}[a-z0-9])?$" $name) }}
+{{- fail (printf "%q cannot name the Services: use at most 53 lower-case letters, digits and hyphens, with a letter first. Set fullnameOverride" $name) }}
+{{- end }}
+
+{{- $secret := "settings are stored in a ConfigMap. Put it into a Secret and name that in " }}
+{{- $refused := dict
+  "SUPERVISOR_DATABASE_URL" (print $secret "database.secret")
+  "SUPERVISOR_OUTBOX_URL" (print $secret "relay.broker.secret")
+  "SUPERVISOR_DASHBOARD_TOKEN" (print $secret "dashboard.token.secret")
+  "SUPERVISOR_DASHBOARD_PASSWORD" (print $secret "envFrom")
+  "SUPERVISOR_LISTEN_DATABASE_URL" (print $secret "envFrom")
+  "SUPERVISOR_CONSUME_URL" (print $secret "envFrom")
+  "SUPERVISOR_PAYLOAD_KEYS" (print $secret "envFrom")
+  "SUPERVISOR_DATABASE_URL_FILE" "the chart mounts database.secret"
+  "SUPERVISOR_DASHBOARD_TOKEN_FILE" "the chart mounts dashboard.token.secret"
+  "SUPERVISOR_DASHBOARD_HOST" "the dashboard has its own pods. Set dashboard.enabled"
+  "SUPERVISOR_DASHBOARD_PORT" "the dashboard has its own pods. Set dashboard.enabled"
+  "SUPERVISOR_HEALTH_HOST" "probes and monitors ask port 9090 of the pod's address"
+  "SUPERVISOR_HEALTH_PORT" "probes and monitors ask port 9090 of the pod's address"
+  "SUPERVISOR_NAME" "each service has the name of its pod"
+  "SUPERVISOR_TERMINATION_GRACE_S" "the chart takes it from terminationGracePeriodSeconds"
+}}
+{{- range $setting, $why := $refused }}
+{{- if hasKey $.Values.settings $setting }}
+{{- fail (printf "remove settings.%s: %s" $setting $why) }}
+{{- end }}
+{{- end }}
+
+{{- range .Values.env }}
+{{- if has .name (list "SUPERVISOR_DRAIN_TIMEOUT_S" "SUPERVISOR_SCHEMA") }}
+{{- fail (printf "move %s from env to settings: other objects of the chart depend on it" .name) }}
+{{- end }}
+{{- end }}
+
+{{- range list "name" "instance" "component" "part-of" }}
+{{- if hasKey $.Values.podLabels (print "app.kubernetes.io/" .) }}
+{{- fail (printf "remove app.kubernetes.io/%s from podLabels: the chart sets it" .) }}
+{{- end }}
+{{- end }}
+
+{{- with .Values.autoscaling }}
+{{- if gt (int .minReplicas) (int .maxReplicas) }}
+{{- fail (printf "autoscaling.minReplicas (%v) is above autoscaling.maxReplicas (%v)" .minReplicas .maxReplicas) }}
+{{- end }}
+{{- end }}

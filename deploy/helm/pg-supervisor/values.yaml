@@ -1,0 +1,158 @@
+# The manual is docs/helm.md. values.schema.json refuses a key that is not on this page.
+
+# Your image: the service together with your handlers (docs/containers.md).
+image:
+  repository: pg-supervisor
+  tag: ""  # empty: the chart's appVersion
+  digest: ""  # sha256:...
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# An existing Secret with the address of the database.
+database:
+  secret: supervisor-database
+  key: url
+
+# Any setting of docs/settings.md that is no secret. A change replaces the pods.
+settings:
+  SUPERVISOR_LOG_FORMAT: json
+  SUPERVISOR_PROCESSES: 1
+  SUPERVISOR_CONCURRENCY: 10
+  SUPERVISOR_DRAIN_TIMEOUT_S: 25
+# null: SUPERVISOR_DRAIN_TIMEOUT_S + 20. The chart refuses a period that is too short for the drain.
+terminationGracePeriodSeconds: null
+
+# The pods that run jobs.
+replicas: 2  # without autoscaling
+args: [run]
+resources:
+  # No limit on processor time: a throttled parent renews its leases late.
+  requests: {cpu: 100m, memory: 256Mi}
+  limits: {memory: 512Mi}
+tmpSize: 256Mi
+
+# The Job that runs before each install and upgrade.
+migration:
+  enabled: true
+  args: [migrate]
+  database: {}  # another secret or key, such as that of the schema's owner
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 256Mi}
+
+# Sends the events of the outbox to a broker.
+relay:
+  enabled: false
+  replicas: 2
+  broker:
+    secret: supervisor-broker
+    key: url
+  database: {}
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 256Mi}
+
+dashboard:
+  enabled: false
+  replicas: 1
+  token:
+    secret: supervisor-dashboard
+    key: token
+  database: {}
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 256Mi}
+  ingress:
+    host: ""  # empty: no Ingress. Its path is SUPERVISOR_DASHBOARD_ROOT_PATH.
+    className: ""
+    tlsSecret: ""
+    annotations: {}
+
+# Scales the pods that run jobs by the age of the oldest due job.
+autoscaling:
+  scaler: none  # or keda-postgres, keda-prometheus, hpa
+  minReplicas: 2
+  maxReplicas: 10
+  targetAgeSeconds: 30
+  # While KEDA gets no answer, it keeps the current pods, and at least so many.
+  fallbackReplicas: 3
+  prometheus:
+    address: http://prometheus-operated.monitoring.svc:9090
+    # If this Prometheus scrapes services of several databases, add a label that selects yours.
+    query: max(supervisor_queue_oldest_seconds{status="due"})
+  behavior:
+    scaleUp:
+      stabilizationWindowSeconds: 30
+      policies:
+        - {type: Pods, value: 2, periodSeconds: 60}
+    scaleDown:
+      stabilizationWindowSeconds: 300
+      policies:
+        - {type: Pods, value: 1, periodSeconds: 60}
+
+# Objects for the Prometheus operator.
+monitoring:
+  monitor: none  # or PodMonitor, ServiceMonitor
+  interval: 15s
+  labels:
+    # kube-prometheus-stack only finds objects that carry the name of its own Helm release.
+    release: kube-prometheus-stack
+  # A PrometheusRule: --set-file monitoring.rules=deploy/prometheus/supervisor.rules.yml
+  rules: ""
+
+networkPolicy:
+  enabled: true
+  monitoringNamespace: monitoring  # may read the metrics
+  ingressNamespace: ingress  # may reach the dashboard
+  # DNS, PostgreSQL, and HTTPS for handlers. Add your database's port if it is another one.
+  egress:
+    - ports:
+        - {protocol: UDP, port: 53}
+        - {protocol: TCP, port: 53}
+    - ports:
+        - {protocol: TCP, port: 5432}
+        - {protocol: TCP, port: 6432}
+    - ports:
+        - {protocol: TCP, port: 443}
+  brokerPorts: [4222, 5671, 5672, 9092]  # open with relay.enabled or the setting SUPERVISOR_CONSUME
+
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+serviceAccount:
+  existing: ""  # empty: the chart makes one
+  annotations: {}
+
+# For all pods, in the form that Kubernetes takes.
+env: []
+envFrom: []
+volumes: []
+volumeMounts: []
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  runAsNonRoot: true
+  capabilities:
+    drop: [ALL]
+
+# Empty: the name of the Helm release, with "-supervisor" added unless it contains "supervisor".
+fullnameOverride: ""
+# Selectors name the Helm release, so that several can share a namespace. Set false to take over from kustomize.
+selectByInstance: true
+# Only for deploy/kubernetes/generate.py: leaves out Helm's labels and hooks, the namespace and the image's tag.
+kustomize: false
