@@ -15,7 +15,9 @@ import yaml
 
 HERE: Final = Path(__file__).parent
 CHART: Final = HERE.parent / "helm" / "pg-supervisor"
-HEADER: Final = "# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.\n"
+HEADER: Final = (
+    "# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.\n"
+)
 SETTINGS_HEADER: Final = (
     "# docs/settings.md lists all settings. SUPERVISOR_TERMINATION_GRACE_S must equal the pods' grace period.\n"
 )

@@ -1,18 +1,18 @@
-# The service.
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
+# The pods that run jobs.
 #
-# A pod's end: preStop begins the drain and waits for it, so that what runs is finished and what does not is
-# given back; SIGTERM then finds nothing left to do. Both lie within terminationGracePeriodSeconds, which is
-# SUPERVISOR_TERMINATION_GRACE_S of the settings and at least what supervisor/runtime/stop_budget.py adds up to: tests/deploy
-# compares them in each overlay.
-#
-# Probes: liveness and start-up ask /livez, which never asks the database: a pod that cannot reach it is not
-# made better by a restart. Readiness asks /readyz, which does.
+# preStop starts the drain and waits for it: running jobs finish, and the others are given back. SIGTERM then finds
+# nothing left to do. Both lie within terminationGracePeriodSeconds, which equals SUPERVISOR_TERMINATION_GRACE_S.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: supervisor
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: supervisor
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   replicas: 2
   revisionHistoryLimit: 5
@@ -30,23 +30,23 @@ spec:
       labels:
         app.kubernetes.io/name: pg-supervisor
         app.kubernetes.io/component: supervisor
+        app.kubernetes.io/part-of: pg-supervisor
       annotations:
         kubectl.kubernetes.io/default-container: supervisor
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9090"
         prometheus.io/path: /metrics
+        prometheus.io/port: "9090"
+        prometheus.io/scrape: "true"
     spec:
       serviceAccountName: supervisor
       automountServiceAccountToken: false
-      # Else Kubernetes sets variables SUPERVISOR_... for a Service of this name.
+      # Otherwise Kubernetes sets variables SUPERVISOR_... for a Service of this name.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 45
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
@@ -64,11 +64,25 @@ spec:
             matchLabels:
               app.kubernetes.io/name: pg-supervisor
               app.kubernetes.io/component: supervisor
+      terminationGracePeriodSeconds: 45
       containers:
         - name: supervisor
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
-          args: [run]
+          args: ["run"]
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 100m
+              memory: 256Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
           envFrom:
             - configMapRef:
                 name: supervisor-settings
@@ -82,6 +96,7 @@ spec:
           ports:
             - name: health
               containerPort: 9090
+          # /livez asks neither the database nor a broker, because a restart cannot end their outage. /readyz does.
           startupProbe:
             httpGet: {path: /livez, port: health}
             periodSeconds: 2
@@ -101,17 +116,6 @@ spec:
             preStop:
               exec:
                 command: [supervisor, drain, --wait]
-          # The kubelet has the kernel kill all of a container that reaches its memory limit. The service ends the worker
-          # that has grown most before that, at 32 MiB below this limit: keep room for what jobs take at once.
-          resources:
-            requests: {cpu: 100m, memory: 256Mi}
-            limits: {memory: 512Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - {name: database, mountPath: /run/secrets/supervisor, readOnly: true}
             - {name: run, mountPath: /run/supervisor}

@@ -1,16 +1,17 @@
-# Brings the schema up, before or beside pods of the release before: migrations only add (docs/upgrades.md).
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
+# Migrates the schema while the pods of the previous release run: migrations only add (docs/upgrades.md).
 #
-# A Job cannot be changed once it is there. Before the next release:
-#   kubectl delete job supervisor-migrate --ignore-not-found
-# It goes by itself an hour after its end.
-#
-# Argo CD makes it anew at each sync, by the annotations. It is of wave 0, as what it needs is: settings, service account,
-# and a Secret that your application may bring. Deployments, and what counts their pods, are of wave 1: Argo CD waits until
-# all of wave 0 is there and healthy.
+# Kubernetes cannot change a Job. Helm and Argo CD replace it; before `kubectl apply`, delete it.
+# For Argo CD it is in wave 0, together with a Secret that your application may bring. Deployments, and the objects
+# that count their pods, are in wave 1.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: supervisor-migrate
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: migrate
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
     argocd.argoproj.io/hook: Sync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -22,38 +23,47 @@ spec:
       labels:
         app.kubernetes.io/name: pg-supervisor
         app.kubernetes.io/component: migrate
+        app.kubernetes.io/part-of: pg-supervisor
+      annotations:
+        kubectl.kubernetes.io/default-container: migrate
     spec:
       serviceAccountName: supervisor
       automountServiceAccountToken: false
+      # Otherwise Kubernetes sets variables SUPERVISOR_... for a Service of this name.
       enableServiceLinks: false
-      restartPolicy: OnFailure
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
+      restartPolicy: OnFailure
       containers:
         - name: migrate
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
-          args: [migrate]
+          args: ["migrate"]
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 100m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
           envFrom:
             - configMapRef:
                 name: supervisor-settings
           env:
             - name: SUPERVISOR_DATABASE_URL_FILE
               value: /run/secrets/supervisor/url
-          resources:
-            requests: {cpu: 100m, memory: 128Mi}
-            limits: {memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - {name: database, mountPath: /run/secrets/supervisor, readOnly: true}
             - {name: tmp, mountPath: /tmp}

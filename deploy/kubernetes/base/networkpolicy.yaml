@@ -1,9 +1,13 @@
-# In: whoever scrapes; the kubelet's probes are not subject to policies. Out: names, PostgreSQL, and HTTPS for what
-# handlers call. Narrow the last two to your addresses in the overlay.
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
+# In: Prometheus; policies do not apply to the kubelet's probes. Out: DNS, PostgreSQL, and HTTPS for handlers.
+# Narrow the last two to your addresses.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: supervisor
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/part-of: pg-supervisor
 spec:
   podSelector:
     matchLabels:
@@ -18,10 +22,15 @@ spec:
         - {protocol: TCP, port: 9090}
   egress:
     - ports:
-        - {protocol: UDP, port: 53}
-        - {protocol: TCP, port: 53}
+      - port: 53
+        protocol: UDP
+      - port: 53
+        protocol: TCP
     - ports:
-        - {protocol: TCP, port: 5432}
-        - {protocol: TCP, port: 6432}
+      - port: 5432
+        protocol: TCP
+      - port: 6432
+        protocol: TCP
     - ports:
-        - {protocol: TCP, port: 443}
+      - port: 443
+        protocol: TCP

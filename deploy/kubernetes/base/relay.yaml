@@ -1,19 +1,18 @@
-# The relay: the outbox's events to a broker (docs/outbox.md).
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
+# The relay sends the events of the outbox to a broker (docs/outbox.md). It has no replicas until you turn it on.
 #
-# It is here with no replicas: it needs a broker's address, which a cluster without one does not have, and a pod that
-# waits for a missing Secret is noise. The component relay sets replicas and opens the way to the broker. It is a
-# deployment of its own, not a child of each pod that runs jobs: relays scale with events and those pods with jobs, a
-# rollout of handlers holds up no event, and a broker that is away makes relays unready and no pod that runs jobs.
-# (SUPERVISOR_OUTBOX_URL_FILE in the pods of deployment.yaml gives each a relay instead; the two go together.)
-#
-# A stop sends what is on its way, for SUPERVISOR_DRAIN_TIMEOUT_S at most, and gives its parts to the others.
-# Probes as for the service: /livez asks neither the database nor the broker, /readyz tells of both.
+# Relays have their own pods: they scale with events, and an outage of the broker leaves the other pods ready.
+# A stopping relay sends what is on its way, for SUPERVISOR_DRAIN_TIMEOUT_S at most, and gives its parts to the others.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: supervisor-relay
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: relay
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   replicas: 0
   revisionHistoryLimit: 5
@@ -31,22 +30,23 @@ spec:
       labels:
         app.kubernetes.io/name: pg-supervisor
         app.kubernetes.io/component: relay
+        app.kubernetes.io/part-of: pg-supervisor
       annotations:
         kubectl.kubernetes.io/default-container: relay
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9090"
         prometheus.io/path: /metrics
+        prometheus.io/port: "9090"
+        prometheus.io/scrape: "true"
     spec:
       serviceAccountName: supervisor
       automountServiceAccountToken: false
+      # Otherwise Kubernetes sets variables SUPERVISOR_... for a Service of this name.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 45
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
@@ -57,11 +57,25 @@ spec:
             matchLabels:
               app.kubernetes.io/name: pg-supervisor
               app.kubernetes.io/component: relay
+      terminationGracePeriodSeconds: 45
       containers:
         - name: relay
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
-          args: [relay]
+          args: ["relay"]
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 50m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
           envFrom:
             - configMapRef:
                 name: supervisor-settings
@@ -77,6 +91,7 @@ spec:
           ports:
             - name: health
               containerPort: 9090
+          # /livez asks neither the database nor a broker, because a restart cannot end their outage. /readyz does.
           startupProbe:
             httpGet: {path: /livez, port: health}
             periodSeconds: 2
@@ -92,15 +107,6 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 2
-          resources:
-            requests: {cpu: 50m, memory: 128Mi}
-            limits: {memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - {name: database, mountPath: /run/secrets/supervisor, readOnly: true}
             - {name: broker, mountPath: /run/secrets/broker, readOnly: true}

@@ -1,9 +1,14 @@
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: supervisor-dashboard
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: dashboard
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   replicas: 1
   revisionHistoryLimit: 5
@@ -16,23 +21,41 @@ spec:
       labels:
         app.kubernetes.io/name: pg-supervisor
         app.kubernetes.io/component: dashboard
+        app.kubernetes.io/part-of: pg-supervisor
+      annotations:
+        kubectl.kubernetes.io/default-container: dashboard
     spec:
       serviceAccountName: supervisor
       automountServiceAccountToken: false
+      # Otherwise Kubernetes sets variables SUPERVISOR_... for a Service of this name.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 10
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
+      terminationGracePeriodSeconds: 10
       containers:
         - name: dashboard
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
-          args: [dashboard]
+          args: ["dashboard"]
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 50m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
           env:
             - name: SUPERVISOR_DATABASE_URL_FILE
               value: /run/secrets/supervisor/url
@@ -43,7 +66,7 @@ spec:
             - name: SUPERVISOR_DASHBOARD_PORT
               value: "9180"
             - name: SUPERVISOR_LOG_FORMAT
-              value: json
+              value: "json"
           ports:
             - name: http
               containerPort: 9180
@@ -55,15 +78,6 @@ spec:
             httpGet: {path: /login, port: http}
             periodSeconds: 5
             timeoutSeconds: 3
-          resources:
-            requests: {cpu: 50m, memory: 128Mi}
-            limits: {memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - {name: database, mountPath: /run/secrets/supervisor, readOnly: true}
             - {name: token, mountPath: /run/secrets/dashboard, readOnly: true}

@@ -1,8 +1,13 @@
-# The relays, under a name of their own: their page has nothing of workers.
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: supervisor-relay
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: relay
+    app.kubernetes.io/part-of: pg-supervisor
+    release: kube-prometheus-stack
 spec:
   selector:
     matchLabels:

@@ -1,9 +1,13 @@
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
   name: supervisor
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   scaleTargetRef:
     apiVersion: apps/v1
@@ -21,11 +25,15 @@ spec:
           # Seconds that due jobs may wait.
           value: "30"
   behavior:
-    scaleUp:
-      stabilizationWindowSeconds: 30
-      policies:
-        - {type: Pods, value: 2, periodSeconds: 60}
     scaleDown:
-      stabilizationWindowSeconds: 300
       policies:
-        - {type: Pods, value: 1, periodSeconds: 60}
+      - periodSeconds: 60
+        type: Pods
+        value: 1
+      stabilizationWindowSeconds: 300
+    scaleUp:
+      policies:
+      - periodSeconds: 60
+        type: Pods
+        value: 2
+      stabilizationWindowSeconds: 30

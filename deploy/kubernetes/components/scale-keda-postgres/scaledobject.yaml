@@ -1,19 +1,13 @@
-apiVersion: keda.sh/v1alpha1
-kind: TriggerAuthentication
-metadata:
-  name: supervisor-database
-spec:
-  secretTargetRef:
-    - parameter: connection
-      name: supervisor-database
-      key: url
----
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
   name: supervisor
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   scaleTargetRef:
     name: supervisor
@@ -24,14 +18,19 @@ spec:
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        scaleUp:
-          stabilizationWindowSeconds: 30
-          policies:
-            - {type: Pods, value: 2, periodSeconds: 60}
         scaleDown:
-          stabilizationWindowSeconds: 300
           policies:
-            - {type: Pods, value: 1, periodSeconds: 60}
+          - periodSeconds: 60
+            type: Pods
+            value: 1
+          stabilizationWindowSeconds: 300
+        scaleUp:
+          policies:
+          - periodSeconds: 60
+            type: Pods
+            value: 2
+          stabilizationWindowSeconds: 30
+  # Without an answer, keep the current pods, and at least so many.
   fallback:
     failureThreshold: 4
     replicas: 3
@@ -45,12 +44,25 @@ spec:
         # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
         query: >-
           select coalesce(max(extract(epoch from clock_timestamp() - due.run_at)), 0)::float8
-          from supervisor.lane l
+          from "supervisor".lane l
           cross join lateral (
-            select j.run_at from supervisor.job j
+            select j.run_at from "supervisor".job j
             where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= now()
               and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
             order by j.run_at, j.id + 0 limit 1
           ) due
         targetQueryValue: "30"
         activationTargetQueryValue: "1"
+---
+apiVersion: keda.sh/v1alpha1
+kind: TriggerAuthentication
+metadata:
+  name: supervisor-database
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/part-of: pg-supervisor
+spec:
+  secretTargetRef:
+    - parameter: connection
+      name: supervisor-database
+      key: url

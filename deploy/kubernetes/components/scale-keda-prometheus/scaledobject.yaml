@@ -1,9 +1,13 @@
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
   name: supervisor
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/part-of: pg-supervisor
   annotations:
-    argocd.argoproj.io/sync-wave: "1"  # after base/migrate.yaml
+    argocd.argoproj.io/sync-wave: "1"  # after the migration
 spec:
   scaleTargetRef:
     name: supervisor
@@ -14,15 +18,19 @@ spec:
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        scaleUp:
-          stabilizationWindowSeconds: 30
-          policies:
-            - {type: Pods, value: 2, periodSeconds: 60}
         scaleDown:
-          stabilizationWindowSeconds: 300
           policies:
-            - {type: Pods, value: 1, periodSeconds: 60}
-  # Prometheus away: keep what there is, at least three.
+          - periodSeconds: 60
+            type: Pods
+            value: 1
+          stabilizationWindowSeconds: 300
+        scaleUp:
+          policies:
+          - periodSeconds: 60
+            type: Pods
+            value: 2
+          stabilizationWindowSeconds: 30
+  # Without an answer, keep the current pods, and at least so many.
   fallback:
     failureThreshold: 4
     replicas: 3
@@ -31,8 +39,8 @@ spec:
     - type: prometheus
       metricType: Value
       metadata:
-        serverAddress: http://prometheus-operated.monitoring.svc:9090
-        query: max(supervisor_queue_oldest_seconds{status="due"})
+        serverAddress: "http://prometheus-operated.monitoring.svc:9090"
+        query: "max(supervisor_queue_oldest_seconds{status=\"due\"})"
         # Seconds that due jobs may wait.
         threshold: "30"
         activationThreshold: "1"

@@ -1,4 +1,5 @@
-# For scraping the relays one pod after the other, under a name of their own: their page has nothing of workers.
+# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.
+# For scraping each pod. Work comes through the database, so nothing is balanced here.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,6 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pg-supervisor
     app.kubernetes.io/component: relay
+    app.kubernetes.io/part-of: pg-supervisor
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -21,6 +23,11 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: supervisor-relay
+  labels:
+    app.kubernetes.io/name: pg-supervisor
+    app.kubernetes.io/component: relay
+    app.kubernetes.io/part-of: pg-supervisor
+    release: kube-prometheus-stack
 spec:
   selector:
     matchLabels:
