@@ -17,7 +17,8 @@ help: ## Show this list
 	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
 	@echo "make chaos   half an hour of faults under load, and the verdict; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make bench   all benches against peers on this machine (25 minutes), docs/benchmarks.md and README's figures made of them"
-	@echo "make deploy-tools   what tests/deploy checks the shipped files with (kubectl, checkov, hadolint, ...)"
+	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
+	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write docs/settings.md and docs/metrics.md anew"
 	@echo "make lock    write constraints.txt anew"
 	@echo "make clean   remove .venv, those of peers and tools, and caches"
@@ -57,6 +58,11 @@ bench:
 
 # Tools that check the Dockerfile and the manifests, apart from the project's environment: tests/deploy uses them.
 deploy-tools: .venv-deploy/.installed
+	@[ -x .venv-deploy/bin/helm ] || sh tests/deploy/install-helm.sh .venv-deploy
+
+.PHONY: manifests
+manifests: deploy-tools
+	@.venv/bin/python deploy/kubernetes/generate.py --helm .venv-deploy/bin/helm
 
 .venv-deploy/.installed: tests/deploy/requirements.txt
 	@sh scripts/venv.sh dev
