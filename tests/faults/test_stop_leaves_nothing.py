@@ -26,7 +26,8 @@ def states(db: Database) -> list[tuple[object, ...]]:
 
 @pytest.fixture
 def nobody_sweeps(db: Database) -> Iterator[None]:
-    """Another supervisor has the sweeping lock, and does nothing with it."""
+    """Another supervisor has the sweeping lock, and does nothing with it. It has found the lane before."""
+    db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
     conn = db.connect(autocommit=False)
     wait_until(lambda: conn.execute(statement("try_tend", "supervisor"), {"idle_ms": 0}).fetchone() == (True,), 10)
     yield

@@ -53,6 +53,7 @@ def test_a_start_hook_that_fails_hangs_or_blocks_is_named_and_stops_nothing(db: 
             f"it never became ready: its start hook {HANDLERS}.pool has not returned",
             2,
         )
+        db.wait_for("select count(*)::int from supervisor.waiting", 1)  # so the very first job sends a notification
         orders.write_text("none")
         one.wait_ready()
         enqueue(db, "h.async")

@@ -86,6 +86,7 @@ class Heartbeat:
     async def run(self) -> None:
         """Write the row regularly until cancelled. After a failure, try again soon: without the row, producers send no
         notifications."""
+        self._idle_at = time.monotonic()  # workers begin idle, and the first job must find them
         pause = _AGAIN_S
         while True:
             done = await self._periodic.run(self._beat, "beat")
