@@ -104,14 +104,20 @@ def render(
 
 
 def totals(directory: str | os.PathLike[str], name: str, *labels: str, slot: str = "*") -> dict[tuple[str, ...], float]:
-    """The sum of counter *name* over all slots, or of one *slot*, for each combination of *labels*."""
-    found: dict[tuple[str, ...], float] = {}
-    start = f'["{name.removesuffix("_total")}'
-    for file in _files(directory, f"counter_{slot}.db"):
+    """The sum of *name* over all slots, or of one *slot*, for each combination of *labels*.
+
+    *name* is a counter, or the `_sum` or `_bucket` of a histogram. A bucket does not include the lower ones.
+    """
+    metric, _, part = name.rpartition("_")
+    start = json.dumps([metric, name]).removesuffix("]")
+    by_key: dict[str, float] = {}
+    for file in _files(directory, f"{'counter' if part == 'total' else 'histogram'}_{slot}.db"):
         for key, value in _entries(file):
             if key.startswith(start):
-                _, sample, given, *_ = json.loads(key)
-                if sample == name:
-                    place = tuple(given[label] for label in labels)
-                    found[place] = found.get(place, 0.0) + value
+                by_key[key] = by_key.get(key, 0.0) + value
+    found: dict[tuple[str, ...], float] = {}
+    for key, value in by_key.items():
+        given = json.loads(key)[2]
+        place = tuple(given[label] for label in labels)
+        found[place] = found.get(place, 0.0) + value
     return found

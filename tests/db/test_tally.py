@@ -1,19 +1,22 @@
-"""The tally: counts by minute that are added once, whatever the database does, and pruned after a week."""
+"""The tables tally and run_stats: counts that are added once, whatever the database does, and pruned."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from math import inf
 
 import pytest
 
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import parent as parent_sql
+from supervisor.db.queries import run_stats
 from supervisor.errors import DatabaseUnavailable
-from supervisor.parent.reporting.throughput import MOST_KEPT, Throughput
+from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
+from supervisor.parent.reporting.throughput import MOST_KEPT, Figure, Throughput
 from supervisor.runtime.clock import DbClock
 from tests.support.database import Database
 from tests.support.proxy import Proxy
 
-Totals = dict[tuple[str, str], float]
+Totals = dict[Figure, float]
 
 
 @asynccontextmanager
@@ -26,19 +29,23 @@ async def tally(conninfo: str, totals: Totals, clock: DbClock | None = None) -> 
         await link.close()
 
 
-def stored(db: Database) -> Totals:
+def stored(db: Database) -> dict[tuple[str, str], int]:
+    """The tally by queue and event. Each period of run_stats must have as many done jobs."""
     rows = db.rows("select queue, event, sum(n)::int from supervisor.tally group by 1, 2")
+    for period_s in run_stats.PERIODS_S:
+        done = db.value("select coalesce(sum(done), 0) from supervisor.run_stats where period_s = %s", [period_s])
+        assert done == sum(n for _, event, n in rows if event == "done")
     return {(queue, event): n for queue, event, n in rows}
 
 
 async def test_only_what_is_new_is_added_and_to_what_others_added(db: Database) -> None:
-    mine: Totals = {("mail", "done"): 5, ("mail", "failed"): 1}
-    theirs: Totals = {("mail", "done"): 100}
+    mine: Totals = {("mail", "k", "end", "done"): 5, ("mail", "k", "end", "failed"): 1}
+    theirs: Totals = {("mail", "k", "end", "done"): 100}
     async with tally(db.conninfo, mine) as one, tally(db.conninfo, theirs) as other:
         for counted in (one, other):
             counted.take()
             await counted.write()
-        mine["mail", "done"] = 8
+        mine["mail", "k", "end", "done"] = 8
         one.take()
         await one.write()
         await one.write()
@@ -48,7 +55,12 @@ async def test_only_what_is_new_is_added_and_to_what_others_added(db: Database) 
 
 
 async def test_what_was_put_back_uncharged_is_one_word(db: Database) -> None:
-    totals: Totals = {("q", "released"): 1, ("q", "interrupted"): 2, ("q", "suspect"): 3, ("q", "crashed"): 4}
+    totals: Totals = {
+        ("q", "k", "end", "released"): 1,
+        ("q", "k", "end", "interrupted"): 2,
+        ("q", "k", "end", "suspect"): 3,
+        ("q", "k", "end", "crashed"): 4,
+    }
     async with tally(db.conninfo, totals) as one:
         one.take()
         await one.write()
@@ -56,7 +68,7 @@ async def test_what_was_put_back_uncharged_is_one_word(db: Database) -> None:
 
 
 async def test_while_the_database_is_away_counts_are_kept_and_added_once_later(db: Database) -> None:
-    totals: Totals = {("q", "done"): 1}
+    totals: Totals = {("q", "k", "end", "done"): 1}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
             proxy.refuse = lambda _: True
@@ -64,7 +76,7 @@ async def test_while_the_database_is_away_counts_are_kept_and_added_once_later(d
                 one.take()
                 with pytest.raises(DatabaseUnavailable):
                     await one.write()
-                totals["q", "done"] += 10
+                totals["q", "k", "end", "done"] += 10
             proxy.refuse = lambda _: False
             one.take()
             await one.write()
@@ -74,7 +86,7 @@ async def test_while_the_database_is_away_counts_are_kept_and_added_once_later(d
 @pytest.mark.pg("15", "16", "18")
 async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: Database) -> None:
     """The server is asked what became of that transaction: here it was committed."""
-    totals: Totals = {("q", "done"): 7}
+    totals: Totals = {("q", "k", "end", "done"): 7}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
             one.take()
@@ -85,7 +97,7 @@ async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: 
             assert proxy.lost["commit"] == 1
             assert stored(db) == {("q", "done"): 7}, "the server had committed it"
             proxy.lose(None)
-            totals["q", "done"] = 9
+            totals["q", "k", "end", "done"] = 9
             one.take()
             await one.write()
     assert stored(db) == {("q", "done"): 9}
@@ -94,7 +106,7 @@ async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: 
 @pytest.mark.pg("15", "16", "18")
 async def test_when_the_statement_was_undone_it_is_added_again(db: Database) -> None:
     """The answer to the insert is lost and the connection with it: the server undoes it."""
-    totals: Totals = {("q", "done"): 7}
+    totals: Totals = {("q", "k", "end", "done"): 7}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
             one.take()
@@ -116,7 +128,7 @@ async def test_what_is_kept_is_bounded_and_its_sum_stays_right(db: Database) -> 
     async with tally(db.conninfo, totals, clock) as one:
         for minute in range(24 * 60):
             for queue in range(20):
-                totals[f"q{queue}", "done"] = float(minute + 1)
+                totals[f"q{queue}", "k", "end", "done"] = float(minute + 1)
             one.take()
             now[0] += 60
             assert len(one._kept) <= MOST_KEPT
@@ -137,3 +149,43 @@ async def test_counts_of_more_than_a_week_ago_are_pruned_in_batches(db: Database
         ]
     assert gone == [5, 5, 4, 0]
     assert db.value("select count(*) from supervisor.tally") == 7
+
+
+@pytest.mark.pg("15", "18")
+async def test_times_add_up_in_each_period_and_nothing_new_sends_nothing(db: Database) -> None:
+    first = 88_000 * run_stats.SIX_HOURS_S
+    now = [float(first)]
+    totals: Totals = {("q", "k", "run", "0.1"): 19, ("q", "k", "run", "sum"): 1.5, ("r", "k", "wait", "5.0"): 2}
+    async with tally(db.conninfo, totals, DbClock(now=lambda: now[0], wall=lambda: now[0])) as one:
+        one.take()
+        await one.write()
+        now[0] += 60
+        totals |= {("q", "k", "run", "+Inf"): 1, ("q", "k", "run", "sum"): 2000, ("r", "k", "wait", "5.0"): 3}
+        one.take()
+        await one.write()
+        db.execute("drop table supervisor.tally")  # any further write would fail
+        one.take()
+        await one.write()
+    conn = db.connect()
+    for period_s in run_stats.PERIODS_S:
+        periods, queues = run_stats.sums(conn, db.schema, run_stats.Selection(period_s, first, 2, "queue"))
+        assert [sum(stats.run.buckets.values()) for stats in periods] == ([19, 1] if period_s == 60 else [20, 0])
+        run = queues["q"].run
+        assert (run.mean_s, run.within_s(95), run.within_s(99)) == (100, 0.1, inf)
+        assert (queues["r"].wait.buckets[5], queues["r"].run.within_s(95)) == (3, None)
+
+
+def test_the_buckets_are_those_of_the_stored_rows() -> None:
+    """Rows of run_stats know a bucket by its position. Other bounds need a migration."""
+    assert RUN_SECONDS == (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800)
+    assert WAIT_SECONDS == (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 5, 15, 60, 300, 1800, 7200)
+
+
+def test_144_rows_of_each_period_stay(db: Database) -> None:
+    db.execute(
+        "insert into supervisor.run_stats select p, now() - n * p * interval '1 s', 'q', 'k', 1, 0, 0, 0, 0, '{}', 0,"
+        " '{}' from unnest(%s::int[]) p, generate_series(0, 147) n",
+        [list(run_stats.PERIODS_S)],
+    )
+    assert [db.value("select supervisor.prune('1 day', '1 day', 5)") for _ in range(4)] == [5, 5, 2, 0]
+    assert db.rows("select count(*) from supervisor.run_stats group by period_s") == [(144,)] * 3

@@ -18,8 +18,8 @@ from supervisor.parent.parts import Parts
 from supervisor.parent.reporting.activity import Activity
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from supervisor.parent.reporting.runfile import RunFile
-from supervisor.parent.reporting.service_metrics import ended_by_queue, of_service
-from supervisor.parent.reporting.throughput import Throughput
+from supervisor.parent.reporting.service_metrics import of_service
+from supervisor.parent.reporting.throughput import Throughput, counted_runs
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.health_server import HealthServer
 
@@ -49,7 +49,7 @@ class Reporting:
             periodic=common.periodic,
             facts=gauges,
             tally=Throughput(
-                common.links, common.schema, totals=partial(ended_by_queue, common.metrics_dir), clock=common.clock
+                common.links, common.schema, totals=partial(counted_runs, common.metrics_dir), clock=common.clock
             ),
             listed=self._server is not None,
             idle=common.idle,

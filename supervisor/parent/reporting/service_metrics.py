@@ -1,4 +1,4 @@
-"""The gauges of the service on /metrics, and the counts of its processes by queue.
+"""The gauges of the service on /metrics.
 
 Always true: the thread that serves the page may call this. It sends no request to the database or a worker.
 
@@ -6,9 +6,7 @@ Elsewhere: the figures of the database (database_metrics.py); what the gauges me
 """
 
 import time
-from pathlib import Path
 
-from supervisor import metrics
 from supervisor.metrics.gauges import Values
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.version import VERSION
@@ -26,13 +24,3 @@ def of_service(health: HealthState, *, renewed_at: float) -> Values:
         "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},
         "part_trying_seconds": {(part,): age for part, age in lateness.trying().items()},
     }
-
-
-def ended_by_queue(directory: Path) -> dict[tuple[str, str], float]:
-    """Return the runs and releases that the processes have counted in *directory*, by queue and outcome."""
-    ended = metrics.totals(directory, "supervisor_jobs_total", "queue", "outcome")
-    released = metrics.totals(directory, "supervisor_released_total", "queue")
-    counts = {(queue, outcome): count for (queue, outcome), count in ended.items()}
-    for (queue,), count in released.items():
-        counts[queue, "released"] = counts.get((queue, "released"), 0.0) + count
-    return counts

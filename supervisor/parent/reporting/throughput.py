@@ -1,4 +1,6 @@
-"""Adds the counts of this service's workers to the table `tally`, by minute. The throughput graphs read it.
+"""Adds what this service's workers have counted to the tables `tally` and `run_stats`, which the charts read.
+
+Workers do nothing for this: the figures are those of their metrics. If no run has started or ended, nothing is sent.
 
     take    every few seconds: note by how much the counters have grown since the last time, under the present minute
     write   add this in one transaction; counts that the database did not take are kept and added later
@@ -10,77 +12,120 @@ MOST_KEPT rows the oldest ones are combined into one minute: their times get coa
 Two things can be missing: the last few seconds of a supervisor that was killed, and the runs that its orphaned workers
 still finished.
 
-Elsewhere: the counters (metrics/page.py); the statements (db/queries/parent.py); when this runs (metrics_refresh.py).
+Elsewhere: the counters (metrics/page.py); the statements (db/queries/parent.py, run_stats.py); when this runs
+(metrics_refresh.py).
 """
 
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections import Counter, defaultdict
+from collections.abc import Callable, ItemsView, Mapping
+from pathlib import Path
+from typing import Final, TypeAlias
 
+from supervisor import metrics
 from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
+from supervisor.db.queries import run_stats
+from supervisor.db.queries.run_stats import MINUTE_S, Stats, Times
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import DbClock
 
 MOST_KEPT: Final = 5_000
-_MINUTE_S: Final = 60
+_ROUNDING: Final = 1e-6  # sums of seconds differ by less if the files are read in another order
 
 # The tally has one word for all jobs that were put back uncharged.
 _EVENTS: Final = {"suspect": "released", "interrupted": "released", "unknown": "released"}
 
+Figure: TypeAlias = tuple[str, str, str, str]
+"""Queue, kind, and what is counted: "end" and an outcome; or "run" or "wait", and "sum" or the bound of a bucket."""
+_Rows: TypeAlias = dict[tuple[int, str, str], Stats]  # by minute, queue and kind
+
+
+def counted_runs(directory: Path) -> dict[Figure, float]:
+    """Return what the processes have counted in *directory* since the service started."""
+    found: dict[Figure, float] = defaultdict(float)
+
+    def read(name: str, *labels: str) -> ItemsView[tuple[str, ...], float]:
+        return metrics.totals(directory, f"supervisor_{name}", "queue", *labels).items()
+
+    for (queue, kind, outcome), count in read("jobs_total", "kind", "outcome"):
+        found[queue, kind, "end", outcome] = count
+    for (queue,), count in read("released_total"):
+        found[queue, metrics.OTHER, "end", "released"] += count
+    for what in ("run", "wait"):
+        for (queue, kind, bound), count in read(f"job_{what}_seconds_bucket", "kind", "le"):
+            found[queue, kind, what, bound] = count
+        for (queue, kind), seconds in read(f"job_{what}_seconds_sum", "kind"):
+            found[queue, kind, what, "sum"] = seconds
+    return found
+
+
+def _as_stats(what: str, part: str, amount: float) -> Stats:
+    if what == "end":
+        return Stats({_EVENTS.get(part, part): round(amount)})
+    times = Times(amount) if part == "sum" else Times(buckets={float(part): round(amount)})
+    return Stats(run=times) if what == "run" else Stats(wait=times)
+
 
 class Throughput:
-    """The counts that are not in the table yet.
+    """The counts that are not in the tables yet.
 
     Args:
-        totals: Returns the counters by queue and outcome. Called from any thread.
+        totals: Returns what `counted_runs` does. Called from any thread.
         clock: The database's clock.
     """
 
     def __init__(
-        self, link: Caller, schema: str, *, totals: Callable[[], Mapping[tuple[str, str], float]], clock: DbClock
+        self, link: Caller, schema: str, *, totals: Callable[[], Mapping[Figure, float]], clock: DbClock
     ) -> None:
         self._link = link
         self._schema = schema
         self._totals = totals
         self._clock = clock
-        self._seen: dict[tuple[str, str], float] = {}
-        self._kept: dict[parent_sql.TallyRow, int] = {}
-        self._unsure: tuple[str, dict[parent_sql.TallyRow, int]] | None = None
+        self._seen: dict[Figure, float] = {}
+        self._kept: _Rows = {}
+        self._unsure: tuple[str, _Rows] | None = None
 
     def take(self) -> None:
         """Note by how much the counters have grown."""
-        minute = int(self._clock.now()) // _MINUTE_S * _MINUTE_S
-        for (queue, outcome), total in self._totals().items():
-            grown = round(total - self._seen.get((queue, outcome), 0.0))
-            if grown > 0:
-                self._seen[queue, outcome] = total
-                self._keep({(minute, queue, _EVENTS.get(outcome, outcome)): grown})
+        minute = int(self._clock.now()) // MINUTE_S * MINUTE_S
+        rows: _Rows = defaultdict(Stats)
+        for figure, total in self._totals().items():
+            grown = total - self._seen.get(figure, 0.0)
+            if grown > _ROUNDING:
+                self._seen[figure] = total
+                queue, kind, what, part = figure
+                rows[minute, queue, kind] += _as_stats(what, part, grown)
+        self._keep(rows)
 
-    def _keep(self, rows: Mapping[parent_sql.TallyRow, int]) -> None:
-        for row, count in rows.items():
-            self._kept[row] = self._kept.get(row, 0) + count
+    def _keep(self, rows: _Rows) -> None:
+        for row, stats in rows.items():
+            self._kept[row] = self._kept.get(row, Stats()) + stats
         if len(self._kept) > MOST_KEPT:
             older = sorted(self._kept)[: len(self._kept) // 2]
             last = older[-1][0]
             for row in older:
                 merged = (last, *row[1:])
-                self._kept[merged] = self._kept.pop(row) + (self._kept.get(merged, 0) if merged != row else 0)
+                self._kept[merged] = self._kept.pop(row) + self._kept.get(merged, Stats())
 
     async def write(self) -> None:
-        """Add the counts to the table. Raises DatabaseUnavailable or DatabaseError; then they are kept."""
+        """Add the counts to the tables. Raises DatabaseUnavailable or DatabaseError; then they are kept."""
         if self._unsure is not None:
             await self._resolve()
         if self._unsure is not None or not self._kept:
             return
         rows, self._kept = self._kept, {}
         xid: str | None = None
+        ended: Counter[parent_sql.TallyRow] = Counter()
+        for (minute, queue, _), stats in rows.items():
+            ended.update({(minute, queue, event): count for event, count in stats.ends.items()})
 
         async def apply(conn: Connection) -> None:
             nonlocal xid
             xid = await parent_sql.transaction_id(conn, self._schema)
-            await parent_sql.add_tally(conn, self._schema, rows)
+            await parent_sql.add_tally(conn, self._schema, ended)
+            await run_stats.add(conn, self._schema, rows)
 
         try:
             await self._link.call(lambda conn: in_transaction(conn, apply))

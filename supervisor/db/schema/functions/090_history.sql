@@ -122,6 +122,15 @@ begin
          order by x.minute, x.queue, x.event limit p_limit);
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
+    -- 144 rows of each period stay: 2.4 hours of minutes, 36 hours of quarters, 36 days of six hours.
+    delete from {schema}.run_stats s where s.ctid = any (array(
+        select x.ctid from unnest(array[60, 900, 21600]) as p (period_s)
+         cross join lateral (select r.ctid from {schema}.run_stats r
+                              where r.period_s = p.period_s and r.at < v_now - make_interval(secs => 144 * p.period_s)
+                              order by r.at limit p_limit for update skip locked) x
+         limit p_limit));
+    get diagnostics v_count = row_count;
+    v_total := v_total + v_count;
     delete from {schema}.failed_job f where f.job_id = any (array(
         select x.job_id from {schema}.failed_job x where not x.dead and x.at < clock_timestamp() - interval '7 days'
          order by x.at limit p_limit for update skip locked));

@@ -1,0 +1,131 @@
+"""The table `run_stats`: ends, run times and waiting times by queue and kind, for charts.
+
+    supervisors --add--> a row per minute, per quarter of an hour and per six hours --sums, lines--> the dashboard
+
+Always true: the rows depend on the pairs of queue and kind that have run, never on the number of jobs. The buckets are
+those of the metrics, so a change of these needs a migration.
+
+Elsewhere: what is added when (parent/reporting/throughput.py); how long rows stay (functions/090_history.sql).
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from psycopg import AsyncConnection, Connection
+
+from supervisor.db.fetch import rows_sync
+from supervisor.db.statements import statement
+from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
+
+MINUTE_S: Final = 60
+QUARTER_S: Final = 900
+SIX_HOURS_S: Final = 21_600
+PERIODS_S: Final = (MINUTE_S, QUARTER_S, SIX_HOURS_S)
+ENDS: Final = ("done", "failed", "crashed", "dead")
+_RUN_BOUNDS: Final = (*RUN_SECONDS, inf)
+_WAIT_BOUNDS: Final = (*WAIT_SECONDS, inf)
+
+
+@dataclass(frozen=True, slots=True)
+class Times:
+    """Durations: their sum, and how many lie in each bucket. A bucket is named by its upper bound in seconds."""
+
+    total_s: float = 0.0
+    buckets: Mapping[float, int] = field(default_factory=dict)
+
+    @property
+    def mean_s(self) -> float | None:
+        """The mean duration. None if there is none."""
+        count = sum(self.buckets.values())
+        return self.total_s / count if count else None
+
+    def within_s(self, percent: int) -> float | None:
+        """The lowest bound that *percent* of the durations do not exceed; it may be inf. None if there are none."""
+        bounds = sorted(self.buckets)
+        below = list(accumulate(self.buckets[bound] for bound in bounds))
+        return next((b for b, n in zip(bounds, below, strict=True) if n and 100 * n >= percent * below[-1]), None)
+
+    def __add__(self, other: "Times") -> "Times":
+        return Times(self.total_s + other.total_s, _added(self.buckets, other.buckets))
+
+
+@dataclass(frozen=True, slots=True)
+class Stats:
+    """Some runs: how many had each outcome, how long they ran, and how long they had waited."""
+
+    ends: Mapping[str, int] = field(default_factory=dict)
+    run: Times = Times()
+    wait: Times = Times()
+
+    def __add__(self, other: "Stats") -> "Stats":
+        return Stats(_added(self.ends, other.ends), self.run + other.run, self.wait + other.wait)
+
+
+def _added(one: Mapping[Any, int], other: Mapping[Any, int]) -> dict[Any, int]:
+    return {**one, **{key: one.get(key, 0) + count for key, count in other.items()}}
+
+
+async def add(conn: AsyncConnection, schema: str, counted: Mapping[tuple[int, str, str], Stats]) -> None:
+    """Add runs to the rows of every period. They are given by time (in seconds since 1970), queue and kind."""
+    merged: dict[tuple[int, int, str, str], Stats] = defaultdict(Stats)
+    for (at, queue, kind), stats in counted.items():
+        if stats.run != Times() or stats.wait != Times() or stats.ends.keys() & ENDS:
+            for period_s in PERIODS_S:
+                merged[period_s, at - at % period_s, queue, kind] += stats
+    rows = [
+        {
+            **dict(zip(("period_s", "at", "queue", "kind"), key, strict=True)),
+            **{end: stats.ends.get(end, 0) for end in ENDS},
+            "run_s": stats.run.total_s,
+            "runs": [stats.run.buckets.get(bound, 0) for bound in _RUN_BOUNDS],
+            "wait_s": stats.wait.total_s,
+            "waits": [stats.wait.buckets.get(bound, 0) for bound in _WAIT_BOUNDS],
+        }
+        for key, stats in merged.items()
+    ]
+    if rows:
+        await conn.execute(statement("add_run_stats", schema), {"rows": json.dumps(rows)})
+
+
+class Selection(NamedTuple):
+    """Which rows to read: `points` periods from `first` (in seconds since 1970) on. `by` is "queue" or "kind"."""
+
+    period_s: int
+    first: int
+    points: int
+    by: str
+    queue: str | None = None
+    kind: str | None = None
+
+
+def sums(conn: Connection, schema: str, chosen: Selection) -> tuple[list[Stats], dict[str, Stats]]:
+    """The runs of each period, the oldest first, and those of each queue or kind."""
+    periods = [Stats()] * chosen.points
+    named = {}
+    for at, name, *ends, run_s, runs, wait_s, waits in rows_sync(conn, schema, "run_sums", **chosen._asdict()):
+        stats = Stats(
+            dict(zip(ENDS, ends, strict=True)),
+            Times(run_s, dict(zip(_RUN_BOUNDS, runs, strict=True))),
+            Times(wait_s, dict(zip(_WAIT_BOUNDS, waits, strict=True))),
+        )
+        if at is None:
+            named[name] = stats
+        else:
+            periods[(at - chosen.first) // chosen.period_s] = stats
+    return periods, named
+
+
+def lines(
+    conn: Connection, schema: str, chosen: Selection, names: Sequence[str], *, bars: int
+) -> dict[str, tuple[list[int], list[int]]]:
+    """The done jobs and the bad ends of each of *names* over time. *bars* must divide the number of periods."""
+    found = {name: ([0] * bars, [0] * bars) for name in names}
+    bar_s = chosen.points // bars * chosen.period_s
+    for name, bar, done, bad in rows_sync(conn, schema, "run_lines", **chosen._asdict(), names=[*names], bar_s=bar_s):
+        found[name][0][bar], found[name][1][bar] = done, bad
+    return found
