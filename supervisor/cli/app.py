@@ -29,6 +29,7 @@ from supervisor.cli.enqueue import enqueue
 from supervisor.cli.failures import report, report_fault, say
 from supervisor.cli.job_commands import Cancel, ReleaseOrder, Reschedule, Retry
 from supervisor.cli.job_failures import failures
+from supervisor.cli.job_logs import logs
 from supervisor.cli.jobs import list_, show
 from supervisor.cli.mcp import mcp
 from supervisor.cli.queues import list_ as list_queues
@@ -83,7 +84,7 @@ _commands: tuple[Callable[..., None], ...] = (
 for _command in _commands:
     app.command()(_command)
 jobs.command("list")(list_)
-for _command in (show, story, answer, failures):
+for _command in (show, story, logs, answer, failures):
     jobs.command()(_command)
 _job_commands: dict[str, type[JobCommand]] = {
     "retry": Retry, "cancel": Cancel, "reschedule": Reschedule, "release-order": ReleaseOrder,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, FailureFilter, Json, KindFilter, QueueFilter, Schema
+from supervisor.cli.options import DatabaseUrl, Decrypt, FailureFilter, JobId, Json, KindFilter, QueueFilter, Schema
 from supervisor.cli.selection import chosen
 
 if TYPE_CHECKING:
@@ -96,10 +96,8 @@ def no_such_job(job_id: int, schema: str) -> CommandFailed:
 
 
 def show(
-    job_id: Annotated[int, typer.Argument(metavar="ID", help="The job.", show_default=False)],
-    decrypt: Annotated[
-        bool, typer.Option("--decrypt", help="Decrypt what is encrypted, with the keys of SUPERVISOR_PAYLOAD_KEYS.")
-    ] = False,
+    job_id: JobId,
+    decrypt: Decrypt = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,

@@ -23,8 +23,8 @@ from pydantic import BaseModel, ConfigDict, Field, create_model
 from typer.models import ArgumentInfo, ParameterInfo
 
 READS: Final = (
-    "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs failures", "queues list", "schedules list",
-    "needs list", "outbox status", "outbox list",
+    "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs failures", "queues list",
+    "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
 CHANGES: Final = (
     "jobs retry", "jobs cancel", "jobs reschedule", "jobs release-order",

@@ -29,3 +29,7 @@ FailureFilter = Annotated[
 RunDir = Annotated[
     str | None, typer.Option(metavar="DIR", help="Directory of the service's run file.", show_default=False)
 ]
+JobId = Annotated[int, typer.Argument(metavar="ID", help="The job.", show_default=False)]
+Decrypt = Annotated[
+    bool, typer.Option("--decrypt", help="Decrypt what is encrypted, with the keys of SUPERVISOR_PAYLOAD_KEYS.")
+]

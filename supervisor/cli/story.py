@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
-import typer
-
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -19,7 +17,7 @@ _MOST_OF_ERROR = 2000
 
 
 def story(
-    job_id: Annotated[int, typer.Argument(metavar="ID", help="The job.", show_default=False)],
+    job_id: JobId,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,

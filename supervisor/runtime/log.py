@@ -12,7 +12,7 @@ Three functions bind fields that later lines then carry:
                   handler's thread has its own
     add_source    fields that are looked up anew for each line, such as the current span
 
-If a line sets a field itself, that value wins over a bound one.
+If a line sets a field itself, that value wins over a bound one. `copy_to` hands on the lines of jobs, to be stored.
 
 Always true: no line contains a password that `secrets.mask` recognises. Each line is one record. Logging never raises
 and never blocks, not even in a signal handler.
@@ -46,6 +46,7 @@ __all__ = [
     "bind",
     "bind_process",
     "configure",
+    "copy_to",
     "dropped_lines",
     "enabled",
     "flush",
@@ -58,6 +59,7 @@ MAX_LINE: Final = 64_000
 
 Level = Literal["debug", "info", "warning", "error"]
 Fields = Callable[[], Mapping[str, Any]]
+Keep = Callable[[Any, Mapping[str, Any]], None]
 
 _ORDER: Final = ("timestamp", "level", "event")
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {
@@ -66,7 +68,8 @@ _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {
 }  # the attributes of a record that do not come from `extra=`
 
 _process: dict[str, Any] = {}
-_bound: ContextVar[Fields | None] = ContextVar("supervisor_log_fields", default=None)
+_bound: ContextVar[tuple[Fields, object]] = ContextVar("supervisor_log_fields", default=(dict, None))
+_keep: Keep | None = None
 _sources: list[Fields] = []
 
 
@@ -75,12 +78,19 @@ def bind_process(**fields: Any) -> None:
     _process.update(fields)
 
 
-def bind(fields: Fields) -> None:
+def bind(fields: Fields, owner: object = None) -> None:
     """Add what *fields* returns to every later line of this context: an asyncio task, or a thread.
 
-    Each line calls *fields* when it is written, so a job that logs nothing does not pay for its fields.
+    Each line calls *fields* when it is written, so a job that logs nothing does not pay for its fields. *owner* is the
+    run that these lines belong to.
     """
-    _bound.set(fields)
+    _bound.set((fields, owner))
+
+
+def copy_to(keep: Keep | None) -> None:
+    """Call *keep* with the owner of every later line that has one, and with the line's own fields, passwords hidden."""
+    global _keep
+    _keep = keep
 
 
 def add_source(fields: Fields) -> None:
@@ -95,10 +105,8 @@ def enabled(level: Level) -> bool:
 
 
 def _bound_fields() -> dict[str, Any]:
-    bound = _bound.get()
-    found = dict(_process)
-    if bound is not None:
-        found.update(bound())
+    bound, _ = _bound.get()
+    found = {**_process, **bound()}
     for source in _sources:
         found.update(source())
     return found
@@ -254,6 +262,8 @@ def _render(fields: MutableMapping[str, Any]) -> str:
         for key, value in _bound_fields().items():
             ordered.setdefault(key, value)
         clean = {key: _clean(key, value) for key, value in ordered.items()}
+        if _keep is not None and (owner := _bound.get()[1]) is not None:
+            _keep(owner, {key: clean[key] for key in fields})
         line = _renderer(None, "", clean)
         if len(line) > MAX_LINE:
             kept: dict[str, Any] = {

@@ -109,7 +109,7 @@ class Fields(BaseSettings):
     )
     pool_size: int = _setting(
         "Database connections of each worker for the transactions of handlers. Each worker has one more for itself, "
-        "and another one for steps.",
+        "one for steps and one for log lines.",
         2,
         ge=1,
         le=10,
@@ -224,6 +224,13 @@ class Fields(BaseSettings):
         None,
         says="as `SUPERVISOR_KEEP_DEAD_DAYS`",
         ge=1,
+        le=36500,
+    )
+    keep_log_days: int = _setting(
+        "How many days the database keeps what handlers log. `0` stores nothing. See "
+        "[logs.md](logs.md#lines-kept-with-the-job).",
+        7,
+        ge=0,
         le=36500,
     )
     payload_keys: SecretStr | None = _setting(

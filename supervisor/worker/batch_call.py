@@ -75,7 +75,7 @@ async def call_together(
     """
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
-    bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue})
+    bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
     parts = []
     for run in runs:
         # The span of the first job is the current one in the handler.

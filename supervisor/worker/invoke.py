@@ -88,7 +88,7 @@ class Invoker:
         """Call an `async def` handler; afterwards run.outcome is set."""
         span = NO_SPAN
         try:
-            bind(run.log_fields)
+            bind(run.log_fields, run)
             span = self._traces.begin(run)
             arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
             if self._django.maybe_broken:
@@ -107,7 +107,7 @@ class Invoker:
         """Call a plain handler; afterwards run.outcome is set."""
         span = NO_SPAN
         try:
-            bind(run.log_fields)
+            bind(run.log_fields, run)
             span = self._traces.begin(run)
             arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
             close_stale_connections()

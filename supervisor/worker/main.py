@@ -73,6 +73,7 @@ from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, StartFailed
 from supervisor.worker.lane_marks import LaneMarks
+from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.progress import Progress
@@ -232,6 +233,13 @@ class Worker:
             self._new_link("pg-supervisor steps"), settings.schema_, self._session.settled, counts.step_ended
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
+        self._logs = LogStore(
+            self._new_link("pg-supervisor logs"),
+            settings.schema_,
+            worker=f"{config.name}/{config.slot}",
+            keep_s=settings.keep_log_days * 86400.0,
+        )
+        log.copy_to(self._logs.keep if settings.keep_log_days else None)
         self._executor = Executor(
             slots=settings.concurrency,
             prefetch=settings.prefetch,
@@ -533,9 +541,13 @@ class Worker:
         else:
             await _quietly(pools.close())
         await _quietly(link.close())
-        # All results are stored, so the exporter of traces may use the rest of the drain.
-        self._traces.stop(min(_EXPORT_S, max(_LEAST_EXPORT_S, remaining(self._drain_deadline or 0.0))))
+        await self._logs.close(self._export_s())
+        self._traces.stop(self._export_s())
         return exit_codes.CUT if interrupted else exit_codes.OK
+
+    def _export_s(self) -> float:
+        """The time for the last logs or traces. All results are stored, so they may use the rest of the drain."""
+        return min(_EXPORT_S, max(_LEAST_EXPORT_S, remaining(self._drain_deadline or 0.0)))
 
     async def _wait_while(self, busy: Callable[[], bool]) -> None:
         """Wait until *busy* returns false, or until the drain deadline has passed; the deadline may move."""
@@ -580,6 +592,7 @@ class Worker:
             self._executor.tick()
             self._claim_loop.tick()
             self._progress.tick()
+            self._logs.tick()
             self._needs.tick()
             for state, count in pools.stats().items():
                 numbers.pool_connections.labels(state).set(count)

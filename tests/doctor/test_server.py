@@ -98,7 +98,7 @@ def test_notifications_over_an_address_that_leads_nowhere(patient: Patient) -> N
 
 
 def test_too_few_connections(patient: Patient) -> None:
-    patient.finds("connections", PROBLEM, "may open 407 connections", "the server allows 197", processes=100)
+    patient.finds("connections", PROBLEM, "may open 507 connections", "the server allows 197", processes=100)
     patient.db.server.execute(f"alter role {ROLE} connection limit 6")
     try:
         patient.is_cured_of("connections", PROBLEM, f"role {ROLE} is limited to 6")
@@ -111,10 +111,10 @@ def test_too_few_connections(patient: Patient) -> None:
 def test_connections_that_others_use(patient: Patient) -> None:
     for _ in range(12):
         patient.db.connect()
-    patient.sees_nothing("connections", WARNING, processes=45)
+    patient.sees_nothing("connections", WARNING, processes=36)
     for _ in range(160):
         patient.db.connect()
-    patient.finds("connections", WARNING, "of 200 connections are in use", processes=45)
+    patient.finds("connections", WARNING, "of 200 connections are in use", processes=36)
 
 
 def test_a_listener_that_does_not_read(patient: Patient) -> None:

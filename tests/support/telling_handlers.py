@@ -4,10 +4,12 @@ import asyncio
 import contextvars
 import logging
 import sys
+import time
+from pathlib import Path
 
 import structlog
 
-from supervisor import Retry, handler
+from supervisor import Batch, Job, Retry, handler
 
 standard = logging.getLogger("shop.mail")
 structured = structlog.get_logger("shop.mail")
@@ -58,3 +60,35 @@ async def together() -> None:
     say("before")
     await asyncio.sleep(0.2)
     say("after")
+
+
+@handler("l.long")
+def long(rows: int, until: str) -> None:
+    for row in range(1, rows + 1):
+        standard.info("row %d", row)
+    while not Path(until).exists():
+        time.sleep(0.02)
+    standard.info("the end")
+
+
+@handler("l.odd")
+async def odd(job: Job) -> None:
+    standard.debug("below the level")
+    structured.info("[bold]\x00\ud800\x1b[2J", password="hunter2", share=float("nan"))
+    try:
+        raise OSError("postgresql://app:hunter2@db/shop is away")
+    except OSError:
+        standard.exception("no database")
+    if job.attempt == 1:
+        raise Retry(after=0.01)
+
+
+@handler("l.batch", batch=10)
+async def batch(items: Batch[dict[str, int]]) -> None:
+    standard.info("one call")
+
+
+@handler("l.silent")
+async def silent() -> None:
+    """Its line comes after its end."""
+    asyncio.get_running_loop().call_soon(standard.info, "left behind")

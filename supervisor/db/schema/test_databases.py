@@ -106,7 +106,7 @@ def careless(address: str) -> None:
         conn.execute("select pg_reload_conf()")
 
 
-_OF_JOBS: Final = ("failed_job", "gated", "job_after", "step", "signal", "result", "unique_hold")
+_OF_JOBS: Final = ("failed_job", "gated", "job_after", "step", "signal", "result", "run_log", "unique_hold")
 
 
 def forget_jobs(address: str, schema: str) -> int:

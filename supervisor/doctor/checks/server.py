@@ -143,8 +143,9 @@ async def role(context: Context) -> Iterable[Verdict]:
 async def connections(context: Context) -> Iterable[Verdict]:
     """Checks that the server allows as many connections as this service may open."""
     server, chosen = await context.server(), context.settings
-    needed = PARENT_CONNECTIONS + chosen.processes * (2 + chosen.pool_size)
-    sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x (2 + SUPERVISOR_POOL_SIZE={chosen.pool_size})"
+    own = 3 if chosen.keep_log_days else 2  # for claims, steps and logs
+    needed = PARENT_CONNECTIONS + chosen.processes * (own + chosen.pool_size)
+    sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={chosen.pool_size})"
     if await context.pooled():
         return [ok(f"this service opens up to {needed} connections ({sum_}), to a pooler")]
     limits = {

@@ -140,6 +140,12 @@ begin
         select x.job_id from {schema}.result x where x.expires_at < clock_timestamp() order by x.expires_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
+    -- Every run may leave a log, so these go in larger batches.
+    delete from {schema}.run_log l where l.ctid = any (array(
+        select x.ctid from {schema}.run_log x where x.expires_at < v_now
+         order by x.expires_at limit 10 * p_limit for update skip locked));
+    get diagnostics v_count = row_count;
+    v_total := v_total + v_count;
     delete from {schema}.signal g where g.name = any (array(
         select x.name from {schema}.signal x where x.expires_at < clock_timestamp() order by x.expires_at limit p_limit));
     get diagnostics v_count = row_count;

@@ -1,0 +1,75 @@
+"""`supervisor jobs logs`: prints what the handler of one job has logged, run by run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from supervisor.cli.options import DatabaseUrl, Decrypt, JobId, Json, Schema
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from supervisor.db.queries.logs import RunLog
+
+_STYLES: Final = {"debug": "dim", "warning": "yellow", "error": "bold red", "critical": "bold red"}
+
+
+def logs(
+    job_id: JobId,
+    runs: Annotated[
+        int | None, typer.Option(min=1, help="Show only this many of the latest runs.", show_default=False)
+    ] = None,
+    decrypt: Decrypt = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Show what the handler of one job has logged in each run, also while it runs."""
+    from supervisor.cli import output
+    from supervisor.cli.jobs import no_such_job
+    from supervisor.cli.service import connection, load
+    from supervisor.db.queries import operator as operator_sql
+    from supervisor.db.queries.logs import MOST_RUNS, job_logs
+
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        found = job_logs(conn, settings.schema_, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
+        if not found and operator_sql.show_job(conn, settings.schema_, job_id, most=0) is None:
+            raise no_such_job(job_id, settings.schema_)
+    if as_json:
+        documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in found]
+        output.print_json({"id": job_id, "runs": documents})
+        return
+    out = output.console()
+    if not found:
+        out.print(f"no lines: job {job_id} has logged none within SUPERVISOR_KEEP_LOG_DAYS", style="dim")
+    elif len(found) == MOST_RUNS:
+        out.print(f"only the last {MOST_RUNS} runs that have logged are kept", style="dim")
+    for run in found:
+        _show(out, run)
+
+
+def _show(out: Console, run: RunLog) -> None:
+    from rich.text import Text
+
+    from supervisor.runtime.formatting import clean, count
+
+    out.print(Text(f"attempt {run.attempt} on {clean(run.worker)}", style="bold"))
+    if run.key_id is not None:
+        out.print(Text(f"  encrypted with key {clean(run.key_id)}: --decrypt shows the lines", style="dim"))
+    for line in run.lines:
+        if line.left_out:
+            out.print(f"  ... {count(line.left_out)} of {count(run.logged)} lines left out", style="dim")
+        first, *more = line.message.splitlines() or [""]
+        text = Text.assemble(
+            (f"  {line.at.astimezone().isoformat(' ', 'milliseconds')[:23]} ", "dim"),
+            (f"{clean(line.level):<8} ", _STYLES.get(line.level, "")),
+            (line.logger and f"{clean(line.logger)}: ", "dim"),
+            clean(first),
+            (line.details and f"  {clean(line.details)}", "cyan"),
+        )
+        for further in (*more, *(line.exception or "").splitlines()):
+            text.append(f"\n      {clean(further)}")
+        out.print(text, soft_wrap=True)

@@ -1,0 +1,76 @@
+"""The statements about what handlers have logged: store the logs of runs, read those of a job.
+
+Elsewhere: which lines are kept, and their form (model/log_lines.py); when they are stored (worker/log_store.py).
+"""
+
+import json
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from psycopg import AsyncConnection, Connection
+
+from supervisor.db.fetch import rows, rows_sync
+from supervisor.db.queries.worker import numbers, texts
+from supervisor.model.log_lines import Line, read_lines
+from supervisor.runtime.sealing import key_of, open_, seal
+
+MOST_RUNS: Final = 20
+"""The most runs of one job whose logs are kept."""
+
+
+class LogNote(NamedTuple):
+    """What a worker has to store about one run. `lines` is the text of an excerpt."""
+
+    id: int
+    token: int
+    attempt: int
+    logged: int
+    lines: str
+
+
+class RunLog(NamedTuple):
+    """What one run of a job has logged.
+
+    Attributes:
+        token: Names the run. Several runs may have the same attempt.
+        logged: How many lines it has logged, also those that are left out.
+        key_id: If the lines are still encrypted, their key. Then `lines` is empty.
+    """
+
+    token: int
+    attempt: int
+    worker: str
+    logged: int
+    key_id: str | None
+    lines: list[Line]
+
+
+async def store_logs(
+    conn: AsyncConnection[Any], schema: str, notes: Sequence[LogNote], *, worker: str, for_s: float
+) -> None:
+    """Store *notes* for *for_s* seconds, encrypted if this process has keys. It may be sent again."""
+    await rows(
+        conn,
+        schema,
+        "store_logs",
+        worker=worker,
+        for_s=for_s,
+        most=MOST_RUNS,
+        ids=numbers(note.id for note in notes),
+        claims=numbers(note.token for note in notes),
+        attempts=numbers(note.attempt for note in notes),
+        logged=numbers(note.logged for note in notes),
+        lines=texts(seal(note.lines) for note in notes),
+    )
+
+
+def job_logs(conn: Connection[Any], schema: str, job_id: int, *, decrypt: bool = False) -> list[RunLog]:
+    """The logs of a job's runs, the oldest first. With *decrypt* it may raise CannotDecrypt."""
+    if not 0 < job_id < 2**63:
+        return []
+    found = []
+    for token, attempt, worker, logged, stored in rows_sync(conn, schema, "job_logs", id=job_id, most=MOST_RUNS):
+        text = open_(stored) if decrypt else stored
+        key_id = key_of(json.loads(text))
+        found.append(RunLog(token, attempt, worker, logged, key_id, [] if key_id else read_lines(text)))
+    return found[::-1]

@@ -1,0 +1,35 @@
+-- store_logs: store what runs have logged so far, and remove the oldest logs of jobs that have too many.
+--
+-- It checks no lease: what a run logged after it had lost its job is worth reading, and each run has a row of its own.
+-- It may be sent again, and may arrive late: a log is never replaced by an earlier state of it.
+--
+-- Params   p_worker: its name. p_for_s: how many seconds the logs are kept. p_most: how many runs of one job are kept.
+--          The arrays have one length, and name each run once.
+-- Locks    rows of run_log only. Those of other workers with SKIP LOCKED.
+-- Index    run_log_pkey.
+create or replace function {schema}.store_logs(
+    p_worker text, p_for_s float8, p_most integer,
+    p_ids bigint[], p_claims bigint[], p_attempts integer[], p_logged bigint[], p_lines text[]
+) returns void
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
+declare
+    v_id bigint;
+begin
+    insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, worker, expires_at)
+    select r.*, p_worker, clock_timestamp() + make_interval(secs => p_for_s)
+      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines) r
+        on conflict (job_id, claims) do update
+       set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
+     where l.logged <= excluded.logged;
+    for v_id in select distinct r.id from unnest(p_ids, p_claims) as r (id, claims) where r.claims > p_most loop
+        delete from {schema}.run_log l where l.job_id = v_id and l.claims = any (array(
+            select x.claims from {schema}.run_log x where x.job_id = v_id
+             order by x.claims desc offset p_most for update skip locked));
+    end loop;
+end
+$fn$;

@@ -1,0 +1,158 @@
+"""Stores what handlers log, so that people can read it with the job.
+
+    a line --keep, any thread--> excerpt of its run --tick--> notes that wait --> one statement for many runs
+
+Always true: no job waits for this or fails of it. It has a connection of its own, which is open only while jobs log. A
+job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The oldest
+logs beyond that are dropped, and the service's log says how many.
+
+Elsewhere: which lines are kept (model/log_lines.py); the statement (functions/056_logs.sql).
+"""
+
+import asyncio
+import time
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.db.queries.logs import LogNote, store_logs
+from supervisor.errors import DatabaseUnavailable
+from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.run import Run, RunKey
+
+_EVERY_S: Final = 1.0
+_BYTES_PER_S: Final = 16 * 1024  # each write replaces the whole log of a run, so long logs are written less often
+_STATEMENT_BYTES: Final = 256 * 1024
+_WAITING_BYTES: Final = 16 * 1024 * 1024
+_NOTE_BYTES: Final = 400  # the memory of a note without its lines
+_UNUSED_S: Final = 10.0
+
+log = get_logger("worker")
+
+
+class _Call:
+    """One call of a handler that has logged. The jobs of a batch all get its lines, so they share the bytes."""
+
+    def __init__(self, runs: Sequence[Run]) -> None:
+        self.runs = runs
+        self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
+        self.changed = False
+        self.due = 0.0
+
+
+def _ended(runs: Sequence[Run]) -> bool:
+    return all(run.outcome is not None for run in runs)
+
+
+class LogStore:
+    """The logs of the runs of *worker*. The database keeps them for *keep_s* seconds."""
+
+    def __init__(self, link: Link, schema: str, *, worker: str, keep_s: float) -> None:
+        self._link = link
+        self._store = partial(store_logs, schema=schema, worker=worker, for_s=keep_s)
+        self._calls: dict[RunKey, _Call] = {}
+        self._waiting: OrderedDict[RunKey, LogNote] = OrderedDict()
+        self._waiting_bytes = 0
+        self._dropped = 0
+        self._task: asyncio.Task[None] | None = None
+        self._again_at = 0.0
+        self._repeats = LogThrottle(60.0)
+
+    def keep(self, run: Run, line: Mapping[str, Any]) -> None:
+        """Keep a *line* that was logged for *run*. Threads may call this."""
+        runs = run.together or (run,)
+        if _ended(runs):  # a task that outlives its handler may work for other jobs by now
+            return
+        call = self._calls.get(run.key) or self._calls.setdefault(run.key, _Call(runs))
+        call.excerpt.add(line)
+        call.changed = True
+
+    def tick(self) -> None:
+        """Begin to store what is due. Call it a few times a second."""
+        now = time.monotonic()
+        self._collect(now)
+        if self._dropped and self._repeats.allow("dropped") is not None:
+            self._report_dropped()
+        if self._task is not None and not self._task.done():
+            return
+        if self._waiting and now >= self._again_at:
+            self._task = asyncio.create_task(self._send())
+        elif self._link.open and now - self._link.used_at > _UNUSED_S:
+            self._task = asyncio.create_task(self._link.close())
+
+    async def close(self, patience_s: float) -> None:
+        """Store all that is left, within *patience_s*. Call it before the process ends."""
+        self._collect(float("inf"))
+        self._task = asyncio.create_task(self._finish(self._task))
+        await asyncio.wait([self._task], timeout=patience_s)
+        self._task.cancel()
+        self._dropped += len(self._waiting)
+        if self._dropped:
+            self._report_dropped()
+
+    async def _finish(self, under_way: asyncio.Task[None] | None) -> None:
+        if under_way is not None:
+            await asyncio.wait([under_way])
+        await self._send()
+        await self._link.close()
+
+    def _collect(self, now: float) -> None:
+        """Make notes of the logs that have changed, and forget the calls that have ended."""
+        for key, call in self._calls.copy().items():
+            if ended := _ended(call.runs):
+                del self._calls[key]
+            if call.changed and (ended or now >= call.due):
+                call.changed = False  # first: a thread may add a line at any moment
+                logged, lines = call.excerpt.text()
+                call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
+                for run in call.runs:
+                    self._add(LogNote(*run.key, run.job.attempt, logged, lines))
+
+    def _add(self, note: LogNote) -> None:
+        self._remove((note.id, note.token))
+        self._waiting[note.id, note.token] = note
+        self._waiting_bytes += _size(note)
+        while self._waiting_bytes > _WAITING_BYTES:
+            self._remove(next(iter(self._waiting)))
+            self._dropped += 1
+
+    def _remove(self, key: RunKey) -> None:
+        if (note := self._waiting.pop(key, None)) is not None:
+            self._waiting_bytes -= _size(note)
+
+    async def _send(self) -> None:
+        while notes := self._oldest():
+            try:
+                await self._link.call(partial(self._store, notes=notes))
+            except (DatabaseUnavailable, DatabaseError) as error:
+                self._again_at = time.monotonic() + _EVERY_S
+                self._repeats.tell(log.warning, "job_logs.delayed", reason=first_line(error), runs=len(self._waiting))
+                return
+            for note in notes:
+                if self._waiting.get((note.id, note.token)) is note:  # else the run has logged more meanwhile
+                    self._remove((note.id, note.token))
+
+    def _oldest(self) -> list[LogNote]:
+        """The notes of the next statement."""
+        notes, room = [], _STATEMENT_BYTES
+        for note in self._waiting.values():
+            notes.append(note)
+            if (room := room - _size(note)) <= 0:
+                break
+        return notes
+
+    def _report_dropped(self) -> None:
+        log.warning(
+            "job_logs.dropped",
+            runs=self._dropped,
+            reason="the database did not store them in time",
+            remedy="look for their lines in this log, by job_id",
+        )
+        self._dropped = 0
+
+
+def _size(note: LogNote) -> int:
+    return len(note.lines) + _NOTE_BYTES

@@ -1,0 +1,56 @@
+"""The limits of the logs that are kept: in a run, in a job, in a worker, and in time."""
+
+from types import SimpleNamespace
+
+import pytest
+from structlog.testing import capture_logs
+
+from supervisor.db.connections.link import Link
+from supervisor.db.queries.logs import job_logs
+from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt, read_lines
+from supervisor.worker import log_store
+from supervisor.worker.run import Run
+from tests.support.database import Database
+from tests.support.logs import store_log
+
+
+@pytest.mark.parametrize("most_bytes", [LEAST_BYTES, MOST_BYTES])
+@pytest.mark.parametrize("text", ["x", "x" * 700, "\U0001f600" * 2000], ids=["short", "long", "too long"])
+def test_an_excerpt_has_both_ends_and_counts_the_rest(most_bytes: int, text: str) -> None:
+    excerpt = Excerpt(most_bytes)
+    for _ in range(250):
+        excerpt.add({"event": text, "logger": text, "exception": f"{text}!", text: [text]})
+    logged, written = excerpt.text()
+    lines = read_lines(written)
+    assert len(written.encode()) <= most_bytes
+    assert len(lines) <= 200
+    assert (lines[0].number, lines[-1].number, logged) == (1, 250, 250)
+    assert [line.left_out for line in lines if line.left_out] == [250 - len(lines)]
+    assert lines[0].message == text or "characters left out" in lines[0].message
+    assert str(lines[0].exception).endswith("!")
+
+
+def test_a_late_statement_takes_no_line_away(db: Database) -> None:
+    store_log(db, 1, ["first", "second"])
+    store_log(db, 1, ["first"])
+    assert [run.logged for run in job_logs(db.connect(), db.schema, 1)] == [2]
+
+
+def test_old_runs_and_expired_logs_are_removed(db: Database) -> None:
+    store_log(db, 1, ["expired"], for_s=-1)
+    for attempt in range(1, 26):
+        store_log(db, 2, ["again"], attempt=attempt)
+    db.execute("select supervisor.prune('1 day', '1 day', 100)")
+    assert db.rows("select job_id, min(attempt), count(*) from supervisor.run_log group by 1") == [(2, 6, 20)]
+
+
+async def test_logs_that_find_no_room_are_dropped_and_counted(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_store, "_WAITING_BYTES", 10_000)
+    link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
+    store = log_store.LogStore(link, db.schema, worker="shop/0", keep_s=60)
+    for job_id in range(1, 101):
+        store.keep(Run(SimpleNamespace(id=job_id, token=1, attempt=1), 0), {"event": "x" * 500})
+    with capture_logs() as told:
+        await store.close(30)
+    assert db.rows("select min(job_id), count(*) from supervisor.run_log") == [(91, 10)]
+    assert [(line["event"], line["runs"]) for line in told] == [("job_logs.dropped", 90)]
