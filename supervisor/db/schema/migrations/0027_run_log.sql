@@ -1,4 +1,4 @@
--- 0026_run_log: what handlers have logged.
+-- 0027_run_log: what handlers have logged.
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
