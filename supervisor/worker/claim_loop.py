@@ -319,6 +319,7 @@ class ClaimLoop:
         if self._limited and self.executor is not None:
             held = self.executor.held_by_queue()
             running = [held[lane.queue] for lane in lanes]
+        backlog = self._marks.backlog(lanes)
         sent = time.monotonic()
         try:
             answer = await self._link.call(
@@ -336,6 +337,7 @@ class ClaimLoop:
                     slots=slots,
                     foreign=self._marks.foreign,
                     running=running,
+                    backlog=backlog,
                 )
             )
         except DatabaseUnavailable as error:

@@ -7,6 +7,8 @@ recent jobs, and those that an old snapshot anywhere in the server keeps from be
     250 ms before the claim (the look-back)  if it read the lane to its end
     the lowest row that it saw unclaimed     otherwise
 
+In a backlog, the next claim skips what other workers have claimed since (functions/053_fronts.sql).
+
 A job can still appear below a mark. The worker finds it nevertheless:
 
     its run_at is from before its commit     If the last claim found too few jobs, and at least every 100 ms, a claim
@@ -36,7 +38,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from supervisor.db.queries.worker import Answer, Lane, Mark, mark_at
+from supervisor.db.queries.worker import Answer, Backlog, Lane, Mark, mark_at
 
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
@@ -70,10 +72,12 @@ class LaneMarks:
         self._set_back_lanes: set[Lane] = set()  # lanes that were set back after their mark was last published
         # Lanes that were set back while a claim was under way: its answer must not move their marks forward again.
         self._since_plan: dict[Lane, Mark] = {}
+        self._backlogs: dict[Lane, tuple[Mark, float]] = {}  # where and when the last claim in a lane left jobs
         self._short = True
         self._looked_back_at = 0.0
         self._restart_at = 0.0
-        self._restart_every_s = _RESTART_EVERY_S * max(1.0, workers / _AT_FULL_PACE)
+        # At random, or workers that began together would all restart at once, and then none for long.
+        self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _AT_FULL_PACE - 1)
         self.foreign: tuple[str, ...] = ()
         """Kinds whose jobs are left to other supervisors."""
 
@@ -87,6 +91,7 @@ class LaneMarks:
             if self._published.pop(lane, None) is None:
                 continue
             self._marks.pop(lane, None)
+            self._backlogs.pop(lane, None)
             self._set_back_lanes.discard(lane)
             if lane.suspects:
                 self._suspects.discard(lane)
@@ -151,7 +156,7 @@ class LaneMarks:
             for lane, mark in self._published.items():
                 if mark < self._marks[lane]:
                     self._marks[lane] = mark
-            self._restart_at = now + self._restart_every_s
+            self._restart_at = now + _RESTART_EVERY_S + random.uniform(0, self._restart_spread_s)
         lookback = 0.0
         if self._short or now - self._looked_back_at >= _LOOK_BACK_EVERY_S:
             lookback = LOOKBACK_S
@@ -161,6 +166,14 @@ class LaneMarks:
         if self._ageing_s and self._plans % AGEING_EVERY == 0:
             lanes = self._oldest_first(lanes, now)
         return lanes, [self._marks[lane] for lane in lanes], lookback
+
+    def backlog(self, lanes: Sequence[Lane]) -> Backlog | None:
+        """The first of *lanes* in which the last claim left jobs, unless its mark has moved back since."""
+        if self._backlogs and not self.foreign:
+            for position, lane in enumerate(lanes):
+                if (left := self._backlogs.get(lane)) is not None:
+                    return Backlog(position, left[1]) if self._marks[lane] >= left[0] else None
+        return None
 
     def current(self) -> tuple[list[Lane], list[Mark]]:
         """All lanes except those of suspects, with their marks."""
@@ -211,9 +224,14 @@ class LaneMarks:
             read = index < last or index not in answer.marks
             if read and index not in answer.unread and self._marks.get(lane, floor) < floor:
                 self._marks[lane] = floor
+        if answer.short:
+            self._backlogs.clear()
+        for lane in lanes[: last + 1]:
+            self._backlogs.pop(lane, None)
         if answer.jobs and not answer.short and last not in answer.unread and lanes[last] in self._published:
             taken = answer.jobs[-1]
             self._marks[lanes[last]] = max(answer.marks[last], Mark(mark_at(round(taken.run_at * 1e6)), taken.id))
+            self._backlogs[lanes[last]] = self._marks[lanes[last]], answer.now
         for lane, mark in self._since_plan.items():
             if lane in self._marks:
                 self._marks[lane] = min(mark, self._marks[lane])

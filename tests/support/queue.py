@@ -19,6 +19,7 @@ from supervisor.db.queries.steps import Wait, waiting
 from supervisor.db.queries.worker import (
     EPOCH,
     Answer,
+    Backlog,
     ClaimedJob,
     Lane,
     Mark,
@@ -103,6 +104,7 @@ def work(
     slots: int | None = None,
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = (),
+    backlog: Backlog | None = None,
     schema: str = "supervisor",
 ) -> Claim:
     """Send work() as a worker does; *hands*: for queues with a limit, else for all."""
@@ -127,6 +129,8 @@ def work(
             "slots": limit if slots is None else slots,
             "foreign": quoted(foreign),
             "running": None if running is None else numbers(running),
+            "backlog": backlog and backlog.position + 1,
+            "since": backlog and backlog.since,
         },
     ).fetchall()
     control = json.loads(rows.pop()[4])

@@ -222,6 +222,8 @@ def claim(schema: str, session: int, queue: str | None) -> Steps[ClaimedJob | No
         slots=1,
         foreign="{}",
         running="{}",
+        backlog=None,
+        since=None,
     )
     for row in rows:
         if row[0] is not None:

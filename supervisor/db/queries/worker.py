@@ -104,6 +104,13 @@ class Ack(NamedTuple):
     tid: str = ""
 
 
+class Backlog(NamedTuple):
+    """A lane in which a claim left jobs: its position in the next call, and the database's time of that claim."""
+
+    position: int
+    since: float
+
+
 class Answer(NamedTuple):
     """The answer of one call of `work`."""
 
@@ -179,6 +186,7 @@ async def work(
     slots: int | None = None,
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = None,
+    backlog: Backlog | None = None,
 ) -> Answer:
     """Acknowledge *acks* and claim up to *limit* due jobs of *lanes*, the best lane first.
 
@@ -192,6 +200,7 @@ async def work(
         foreign: Kinds that are left to other supervisors.
         running: For each lane, how many jobs of its queue this worker holds. Without it, the worker gets no jobs of
             queues that have a limit within each worker.
+        backlog: The lane in which to skip what other workers have claimed meanwhile.
 
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
@@ -217,6 +226,8 @@ async def work(
             "slots": limit if slots is None else slots,
             "foreign": quoted(foreign),
             "running": None if running is None else numbers(running),
+            "backlog": backlog and backlog.position + 1,
+            "since": backlog and backlog.since,
         },
     )
     control = from_json(found.pop()[4])

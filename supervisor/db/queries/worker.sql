@@ -4,14 +4,16 @@
 --          mark_id: array literals of one length, the best lane first. limit. lookback_s. hands: the most jobs from
 --          queues with a limit. tids: array literal; null: not known. slots: how many of the jobs can start at once.
 --          foreign: array literal of the kinds that are left to other supervisors. running: by lane, how many jobs of its
---          queue this worker holds; null: not counted.
+--          queue this worker holds; null: not counted. backlog: the position of a lane, from 1, or null. since: epoch
+--          seconds.
 -- Returns  the claimed jobs, then always one control row (its lane is null).
 select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s,
        date_part('epoch', created_at), date_part('epoch', run_at), tid::text
   from {schema}.work(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
                      %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[],
                      %(limit)s, make_interval(secs => %(lookback_s)s), %(hands)s,
-                     %(tids)s::tid[], %(slots)s, %(foreign)s::text[], %(running)s::integer[])
+                     %(tids)s::tid[], %(slots)s, %(foreign)s::text[], %(running)s::integer[],
+                     %(backlog)s::integer, to_timestamp(%(since)s::float8))
 
 
 -- claim_one: claim the job that a wake-up has named. See functions/051_claim_one.sql.
@@ -39,7 +41,7 @@ select id, status, due_in_s
 -- Locks    the jobs' rows, until the handler's transaction ends.
 select (payload::jsonb ->> 'acked')::integer
   from {schema}.work(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
-                     '{}', '{}', '{}', '{}', 0, '0', 0, null, 0, '{}', null)
+                     '{}', '{}', '{}', '{}', 0, '0', 0, null, 0, '{}', null, null, null)
  where lane is null
 
 

@@ -99,8 +99,9 @@ SEQUENCES: Final[tuple[str, ...]] = (
     "rate_owed_id_seq",
     "outbox_id_seq",
     "inbox_parked_id_seq",
+    *(f"front_{number}" for number in range(8)),
 )
-"""The sequences of identity columns. No role needs a right to them, and none has one."""
+"""The sequences of identity columns and of fronts. No role needs a right to them, and none has one."""
 
 _WORKER: Final = ("worker",)
 _OPERATOR: Final = ("operator",)
@@ -134,6 +135,9 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "work": _WORKER,
     "claim_one": _WORKER,
     "next_own": _WORKER,
+    "front_of": (),
+    "note_front": _WORKER,
+    "catch_up": _WORKER,
     "claims_key": _WORKER,
     "await_claims": _WORKER_AND_OPERATOR,
     "running_of": _WORKER_AND_OPERATOR,

@@ -42,6 +42,8 @@ $fn$;
 --          '{}': there are none, or the caller's release does not know about this.
 --          p_running: by lane, how many jobs of the lane's queue the worker still holds, for queues with max_per_worker.
 --          null: it has not counted them, so it gets no job of such a queue. "limited" tells it to count.
+--          p_backlog: the position of a lane in which the worker's last claim left jobs; null: none. p_since: the time
+--          of that claim. This lane is read from where other workers have come since then (053_fronts.sql).
 -- Returns  one row per claimed job, sorted by lane (lane is the position in p_queues, from 1), with the new mark of its
 --          lane and the place of its row (tid). timeout_s is 0 if it is too late to start the job (048_start_by.sql).
 --          Then one control row. Its lane is null, and its payload is a JSON object; its other columns have no meaning:
@@ -91,7 +93,9 @@ create or replace function {schema}.work(
     p_tids       tid[],
     p_slots      integer,
     p_foreign    text[],
-    p_running    integer[]
+    p_running    integer[],
+    p_backlog    integer,
+    p_since      timestamptz
 ) returns table (
     lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
     crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
@@ -120,6 +124,7 @@ declare
     v_lanes   integer[];
     v_at      text[];
     v_at_id   bigint[];
+    v_start   record;
     -- for acknowledgements
     v_acked   bigint[];
     v_rest    bigint[];                    -- ids whose rows are not at their known place; null: none
@@ -253,6 +258,11 @@ begin
             v_left := false;
         end if;
     end if;
+    if p_backlog is not null then
+        v_start := {schema}.catch_up(p_queues[p_backlog], p_priorities[p_backlog], p_mark_at[p_backlog], p_mark_id[p_backlog], p_since);
+        p_mark_at[p_backlog] := v_start.at;
+        p_mark_id[p_backlog] := v_start.id;
+    end if;
     while v_room > 0 loop
         if v_set is not null then
             v_queue := v_limited[v_first];
@@ -357,6 +367,9 @@ begin
                 end if;
                 return next;
             end loop;
+            if v_claimed = p_limit and p_foreign = '{}' then  -- other workers must not pass the jobs that this one left to them
+                id := {schema}.note_front(p_queues[lane], id);  -- an assignment costs less than a statement
+            end if;
         end if;
         exit when v_set is null;
         if v_queue is not null and v_free is not null then
@@ -449,7 +462,7 @@ create or replace function {schema}.work(
     select w.lane, w.id, w.claims, w.kind, w.payload, w.headers, w.attempts, w.max_attempts, w.crashes, w.suspect,
            nullif(w.timeout_s, 0), w.created_at, w.run_at, w.mark_at, w.mark_id, w.tid
       from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
-                         p_lookback, p_hands, p_tids, p_limit, '{}', '{}') w
+                         p_lookback, p_hands, p_tids, p_limit, '{}', '{}', null, null) w
 $fn$;
 
 -- Older forms, which the published release does not call.
@@ -459,3 +472,5 @@ drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], inte
                                       integer, interval, integer);
 drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
                                       integer, interval, integer, tid[], integer, text[]);
+drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
+                                      integer, interval, integer, tid[], integer, text[], integer[]);
