@@ -71,7 +71,6 @@ __all__ = ["Entry", "Phase", "Scoreboard", "ScoreboardFull", "Snapshot", "Worker
 
 _NAN: Final = math.nan
 _HELD: Final = re.compile(rb"[^\0]")  # the parent searches many times a second, and most entries are free
-_NO_REASON: Final = bytes(8)
 VISIBLE_AFTER_S: Final = 0.05
 """A withdrawn run that is not on the scoreboard as started after this time never starts."""
 
@@ -201,7 +200,10 @@ class Scoreboard:
             text = cut(error, ERROR_BYTES)
             length = len(text)
             self._bytes[offset + 120 : offset + 120 + length] = text
-        self._bytes[offset + 248 : offset + 256] = cut(reason, 8).ljust(8, b"\0") if reason else _NO_REASON
+        if reason:
+            self._bytes[offset + 248 : offset + 256] = cut(reason, 8).ljust(8, b"\0")
+        else:
+            self._words[word + 31] = 0  # the same eight bytes
         RETURN.pack_into(self._map, offset + 56, _NAN if delay is None else delay, code, length)
         self._phases[index] = 3
         self._words[word] = self._sequence[index] = sequence

@@ -29,7 +29,8 @@ import math
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Set
-from typing import Any, Protocol
+from functools import partial
+from typing import Protocol
 
 from supervisor.db.queries.worker import ClaimedJob
 from supervisor.errors import UnknownKind
@@ -226,7 +227,7 @@ class Executor:
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
-        while self._backlog and not self._is_paused() and len(self.running) - self._riders < self._capacity.slots:
+        while self._backlog and len(self.running) - self._riders < self._capacity.slots and not self._is_paused():
             if time.monotonic() >= self._lease_until():
                 # The leases may have passed: start nothing until the parent has renewed them.
                 if self._recheck is None:
@@ -361,12 +362,12 @@ class Executor:
             self._gather(run, handler, timeout)
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
-            run.task = self._loop.create_task(self._run_async(run, handler), context=self._clean_context.copy())
-            run.task.add_done_callback(lambda end: self._call_ended(run, end))
+            run.task = task = self._loop.create_task(self._run_async(run, handler), context=self._clean_context.copy())
+            task.add_done_callback(self._task_cut)
         else:
             inside = self._clean_context.copy().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
-            run.task = self._threads.submit(lambda end: self._call_ended(run, end), inside, call, run, handler)
+            self._threads.submit(partial(self._call_ended, run), inside, call, run, handler)
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
         """Raise _Held if *run* has to wait for what it needs."""
@@ -427,15 +428,23 @@ class Executor:
             await self._calls.call_async(run, handler)
         else:
             await call_together(self._calls, run.together, handler)
+        task = run.task
         self._clean_context.copy().run(self._returned, run)  # outside of this job's context: it may start the next job
+        if task is not None:
+            task.remove_done_callback(self._task_cut)  # which saves the loop a callback for each job
+
+    def _task_cut(self, task: asyncio.Task[None]) -> None:
+        """Finish the run of a task that was cancelled before its first step, or that had no memory for its last."""
+        failed = not task.cancelled() and task.exception() is not None
+        for run in [run for run in self.running.values() if run.task is task]:
+            self._call_ended(run, failed)
 
     def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
         in_thread(call_together(self._calls, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
         give_back_pooled_connections()
 
-    def _call_ended(self, run: Run, end: asyncio.Future[Any]) -> None:
+    def _call_ended(self, run: Run, failed: bool) -> None:
         """Finish *run* after its task or thread has ended, unless the call has done that itself."""
-        failed = not end.cancelled() and end.exception() is not None
         if self.running.get(run.key) is not run:
             return
         for one in run.together or (run,):

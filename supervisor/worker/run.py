@@ -49,6 +49,7 @@ class Run:
         "handler",
         "inner",
         "job",
+        "key",
         "leaves",
         "lost",
         "outcome",
@@ -65,11 +66,13 @@ class Run:
 
     def __init__(self, job: ClaimedJob, entry: int) -> None:
         self.job = job
+        self.key: RunKey = job.id, job.token
         self.entry = entry
         """The index of its entry on the scoreboard."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None
-        self.task: asyncio.Future[Any] | None = None
+        self.task: asyncio.Task[None] | None = None
+        """The task of an `async def` handler, while it runs."""
         self.inner: asyncio.Task[Any] | None = None
         """The task of an awaitable that a plain handler has returned, while it runs."""
         self.timer: asyncio.TimerHandle | None = None
@@ -101,11 +104,6 @@ class Run:
         self.too_late = False
         """Whether its handler returned a result only after its own transaction had ended the job without one."""
 
-    @property
-    def key(self) -> RunKey:
-        """The job's id and the token of this claim."""
-        return self.job.id, self.job.token
-
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""
         job = self.job
@@ -113,8 +111,9 @@ class Run:
 
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
-        took_s = max(0.0, (self.ended or time.monotonic()) - self.started)
-        return Ack(self.job.id, self.job.token, took_s, self.job.tid)
+        job = self.job
+        # The constructor of a named tuple takes three times as long.
+        return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, job.tid))
 
     @property
     def returns(self) -> Returns | None:
@@ -168,7 +167,7 @@ class Run:
         called = self if self.together is None else self.together[0]
         if not self.all_stopped:
             return True
-        if self.handler is not None and self.handler.is_async and called.task is not None:
+        if called.task is not None:
             called.task.cancel()
         elif called.inner is not None:
             called.inner.cancel()

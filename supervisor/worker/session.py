@@ -44,7 +44,8 @@ class Session:
 
     def lease_until(self) -> float:
         """The monotonic time until which this worker certainly holds its leases."""
-        return max(self._own_until, self._board.lease_until_ns / 1e9)
+        renewed = self._board.lease_until_ns / 1e9
+        return renewed if renewed > self._own_until else self._own_until  # each job asks, and max() is slow
 
     def note_renewal(self, since: float) -> None:
         """Note that this worker itself renewed the session, with a statement sent at *since* (monotonic)."""

@@ -1,7 +1,7 @@
 """Threads for plain `def` handlers: one per running job, started when first needed and then kept.
 
     reserve   makes sure that there is a thread for one more call, or raises NoThread
-    submit    passes a call to a thread; its future ends on the event loop
+    submit    passes a call to a thread; the event loop learns of its end
     on_idle   is called in a thread that has had no call for a moment, once until its next call
 
 Always true: after NoThread, the call never runs. concurrent.futures cannot promise that: it queues a call before it
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 _AGAIN_S = 0.05
-_Call = tuple[asyncio.Future[None], Callable[..., None], tuple[Any, ...]]
+_Call = tuple[Callable[[bool], None], Callable[..., None], tuple[Any, ...]]
 
 
 class NoThread(RuntimeError):
@@ -60,19 +60,14 @@ class Threads:
             raise NoThread(str(error)) from error
         self._count += 1
 
-    def submit(
-        self, on_end: Callable[[asyncio.Future[None]], None], call: Callable[..., None], *arguments: Any
-    ) -> asyncio.Future[None]:
-        """Run *call* in a thread, after `reserve`; *on_end* is called on the loop when it has ended."""
-        ended = self._loop.create_future()
-        ended.add_done_callback(self._ended)
-        ended.add_done_callback(on_end)
-        self._calls.put((ended, call, arguments))  # last, so that an error above means that the call never runs
+    def submit(self, on_end: Callable[[bool], None], call: Callable[..., None], *arguments: Any) -> None:
+        """Run *call* in a thread, after `reserve`. Then *on_end* is called on the loop, with whether *call* raised."""
+        self._calls.put((on_end, call, arguments))
         self._busy += 1
-        return ended
 
-    def _ended(self, _: asyncio.Future[None]) -> None:
+    def _ended(self, on_end: Callable[[bool], None], raised: bool) -> None:
         self._busy -= 1
+        on_end(raised)
 
     def _next(self) -> _Call:
         try:
@@ -83,30 +78,21 @@ class Threads:
 
     def _serve(self) -> None:
         while True:
-            ended, call, arguments = self._next()
-            error: BaseException | None = None
+            on_end, call, arguments = self._next()
+            raised = False
             try:
                 call(*arguments)
-            except BaseException as raised:
-                error = raised
-            self._report(ended, error)
-            del ended, call, arguments, error
+            except BaseException:
+                raised = True
+            self._report(on_end, raised)
+            del on_end, call, arguments
 
-    def _report(self, ended: asyncio.Future[None], error: BaseException | None) -> None:
+    def _report(self, on_end: Callable[[bool], None], raised: bool) -> None:
         while True:
             try:
-                self._loop.call_soon_threadsafe(_finish, ended, error)
+                self._loop.call_soon_threadsafe(self._ended, on_end, raised)
                 return
             except MemoryError:  # try again: without this report, the job would occupy its slot for ever
                 self._pause.wait(_AGAIN_S)
             except RuntimeError:  # the event loop is closed: the process is about to exit
                 return
-
-
-def _finish(ended: asyncio.Future[None], error: BaseException | None) -> None:
-    if ended.done():
-        return
-    if error is None:
-        ended.set_result(None)
-    else:
-        ended.set_exception(error if isinstance(error, Exception) else RuntimeError(repr(error)))
