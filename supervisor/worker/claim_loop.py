@@ -117,7 +117,7 @@ class ClaimLoop:
         self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
         self._failures = 0
         self._sent_at = 0.0
-        self._named: int | None = None
+        self._named: int | None = None  # a job to claim; `_should_claim` stands for all other reasons
         self._collecting = False
 
     # ---- calls from other parts of the worker
@@ -138,8 +138,10 @@ class ClaimLoop:
     def wake(self, job: int | None = None) -> None:
         """Claim jobs, because there may be some; *job* is the id of one. If the lease may have passed, also check that
         the session is open."""
-        self._should_claim = True
-        self._named = job
+        if job is not None and self._named is None and self._idle(self._limit()):
+            self._named = job
+        else:
+            self._should_claim = True
         # If all slots are busy, the next claim may be far away. Until then, jobs that run here could run elsewhere too.
         self._check_session = bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._event.set()
@@ -222,7 +224,7 @@ class ClaimLoop:
         rest = self._sent_at + _COLLECT_S - time.monotonic()
         if rest <= 0 or self._limited or not self._claiming or self.executor is None or not self.executor.waiting:
             return 0.0
-        return 0.0 if self._urgent() or self._results.has_other or (self._should_claim and self._limit()) else rest
+        return 0.0 if self._urgent() or self._results.has_other or self._wants_jobs() else rest
 
     async def _collect(self, rest_s: float) -> None:
         self._collecting = True
@@ -263,7 +265,10 @@ class ClaimLoop:
         self._event.set()
 
     def _pending(self) -> bool:
-        return bool(self.unstored or self._urgent() or (self._should_claim and self._limit()))
+        return bool(self.unstored or self._urgent() or self._wants_jobs())
+
+    def _wants_jobs(self) -> bool:
+        return (self._should_claim or self._named is not None) and self._limit() > 0
 
     def _urgent(self) -> bool:
         # A lost answer may have leased jobs to this worker. Only a new session frees them, so that cannot wait.
@@ -297,10 +302,13 @@ class ClaimLoop:
         suspect = self._suspect_request is not None
         limit = 1 if suspect else self._limit()
         check, self._check_session = self._check_session, False
-        if not done and not check and not suspect and not (limit and self._should_claim):
-            return
         named, self._named = self._named, None
-        if named is not None and self._idle(limit) and not (done or check or suspect) and await self._claim_one(named):
+        if named is not None:
+            alone = self._idle(limit) and not (done or check or suspect or self._should_claim)
+            if alone and await self._claim_one(named):
+                return
+            self._should_claim = True
+        if not done and not check and not suspect and not (limit and self._should_claim):
             return
         if limit and not suspect:  # otherwise the worker still has to claim, once results are stored or slots are free
             self._should_claim = False
@@ -375,13 +383,13 @@ class ClaimLoop:
             found = await self._link.call(
                 lambda conn: worker_sql.claim_one(conn, self._schema, session=self._session.id, job_id=job_id)
             )
-        except DatabaseUnavailable as error:
-            self._answer_lost = self._answer_lost or error.unsure
+        except (DatabaseUnavailable, DatabaseError) as error:
+            self._should_claim = True
+            self._answer_lost = self._answer_lost or (isinstance(error, DatabaseUnavailable) and error.unsure)
             raise
         if found is None:
             return False
         job, now = found
-        self._should_claim = False
         self._counts.answered(now, claimed=1, acked=0, sent=sent)
         if self._claiming and self.executor is not None:
             self.executor.take([job], self._limited, sent)

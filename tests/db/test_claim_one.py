@@ -1,16 +1,20 @@
 """A job that was added alone is named in its wake-up, and claimed by its id."""
 
+import asyncio
 import json
 from typing import Any
 
 import psycopg
 import pytest
 
+from supervisor import handler
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import ClaimedJob, Lane, Mark
 from tests.support.database import Database
+from tests.support.inside import worker
 from tests.support.queue import Holder, close_session, enqueue
+from tests.support.waiting import wait_until_async
 
 
 async def claim(db: Database, session: int, job: int) -> ClaimedJob | None:
@@ -59,6 +63,8 @@ async def test_what_may_not_run_now_is_left(db: Database) -> None:
             assert await claim(db, session, job) is None
     db.execute("select supervisor.pause_queue('default')")
     assert await claim(db, session, locked) is None, "the settings of queues are for work() alone"
+    [elsewhere] = enqueue(db.connect(), queue="other")
+    assert await claim(db, session, elsewhere) is not None, "other queues pay nothing for them"
 
 
 async def test_a_closed_session_claims_nothing(db: Database) -> None:
@@ -77,3 +83,21 @@ def test_only_a_job_that_was_added_alone_is_named(db: Database) -> None:
         job = db.value("select id from supervisor.enqueue('k')")
         db.execute("insert into supervisor.job (kind) select 'k' from generate_series(1, 2)")
         assert [json.loads(one.payload)["job"] for one in ear.notifies(timeout=5, stop_after=2)] == [job, None]
+
+
+@handler("one.endless")
+async def endless() -> None:
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("names_both", [False, True])
+async def test_a_named_job_does_not_replace_another_reason_to_claim(db: Database, names_both: bool) -> None:
+    """The job of the first wake-up once waited until the named one had ended, or for the next poll."""
+    enqueue(db.connect(), kind=endless.kind)
+    async with worker(db.conninfo) as one:
+        await wait_until_async(lambda: one.executor.running)
+        first, second = enqueue(db.connect(), 2, kind=endless.kind)
+        one.claim_loop.wake(first if names_both else None)
+        one.claim_loop.wake(second)
+        await wait_until_async(lambda: len(one.executor.running) == 3)
+        one.executor.interrupt()

@@ -4,7 +4,7 @@
 -- Params   p_session: the worker's session. If it is closed, the error QS001 is raised and nothing happens. The worker
 --          has a free slot.
 -- Returns  the job, and the database's clock (now); or no row. Then the worker claims by `work`, which knows the settings
---          of queues: if there are any, this function claims nothing.
+--          of queues: if the job's queue has any, this function claims nothing.
 -- Locks    only the row that it takes. The lock of the claims is taken before the settings are read, as in `work`.
 -- Index    job_pkey. The settings below keep a plan that was made while the table was empty from scanning it later.
 create or replace function {schema}.claim_one(p_session bigint, p_id bigint)
@@ -28,18 +28,13 @@ begin
     if not found then
         raise exception 'session % is closed', p_session using errcode = 'QS001';
     end if;
-    if exists (select from {schema}.queue) then
-        return;
-    end if;
     return query
-    with picked as materialized (
-        select j.id from {schema}.job j
-         where j.id = p_id and j.lease is null and j.run_at <= v_now and j.priority <= {suspects} / 2
-           for no key update skip locked)
     update {schema}.job j
        set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now, had_slot = true
-      from picked p
-     where j.id = p.id
+     where j.ctid = (select p.ctid from {schema}.job p
+                      where p.id = p_id and p.lease is null and p.run_at <= v_now and p.priority <= {suspects} / 2
+                        and not exists (select from {schema}.queue q where q.name = p.queue offset 0)
+                        for no key update skip locked)
     returning j.id, j.claims, j.kind, j.queue, j.priority, j.payload::text, j.headers::text, j.attempts::integer,
               j.max_attempts::integer, j.crashes::integer,
               case when j.start_by < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at,
