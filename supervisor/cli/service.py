@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from psycopg import Connection
 
     from supervisor.parent.service import Parent
+    from supervisor.runtime.systemd import Systemd
     from supervisor.settings import Settings
 
     Watch = Callable[[Parent], AbstractContextManager[object]]
@@ -83,14 +84,20 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
     """Run the service until a signal stops it, and return its exit code. With *reload*, changed files restart it."""
     from supervisor.db.queries.operator import refusals
     from supervisor.db.schema.migrate import migrate
+    from supervisor.runtime.systemd import Systemd
 
+    systemd = Systemd.take()
+    if reload and systemd.address:
+        log.get_logger("systemd").warning(
+            "systemd.ignored", reason="--reload reports nothing to systemd", remedy="use Type=exec without WatchdogSec"
+        )
     prepare(settings)
     with database(settings) as url:
         if migrate_first:
             with refusals(settings.schema_):
                 migrate(url, settings.schema_)
         if not reload:
-            return run_parent(settings, url)
+            return run_parent(settings, url, systemd=systemd)
         from supervisor.cli.reload import run_reloading
 
         return run_reloading(settings, url)
@@ -115,11 +122,12 @@ def prepare(settings: Settings) -> None:
         tempfile.tempdir = os.environ["TMPDIR"] = str(settings.run_dir)
 
 
-def run_parent(settings: Settings, url: str, watched: Watch = nullcontext) -> int:
+def run_parent(settings: Settings, url: str, watched: Watch = nullcontext, *, systemd: Systemd | None = None) -> int:
     """Run the service in this process, and return its exit code.
 
     Args:
         watched: Called in the event loop with the Parent before it runs. The block ends with the service.
+        systemd: Gets the state of the service.
     """
     import uvloop
 
@@ -128,7 +136,7 @@ def run_parent(settings: Settings, url: str, watched: Watch = nullcontext) -> in
     async def run() -> int:
         parent = Parent(settings, url)
         with watched(parent):
-            return await parent.run()
+            return await parent.run(systemd)
 
     return uvloop.run(run())
 

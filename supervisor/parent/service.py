@@ -30,6 +30,7 @@ from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
@@ -76,8 +77,14 @@ class Parent:
         """Drain, then exit, as after SIGTERM."""
         self._requests.leave(reason)
 
-    async def run(self) -> int:
-        """Serve until a signal or `leave` stops the service. Returns the exit code."""
+    async def run(self, systemd: Systemd | None = None) -> int:
+        """Serve until a signal or `leave` stops the service, and report to *systemd*. Returns the exit code."""
+        systemd = systemd or Systemd()
+        self.on_ready.add(systemd.ready)
+        with systemd.reporting(self._common.health, self._requests.exit, self._settings.drain_timeout_s):
+            return await self._run()
+
+    async def _run(self) -> int:
         started = time.monotonic()
         self._requests.listen()
         self._reporting.serve()
