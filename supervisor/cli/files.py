@@ -1,0 +1,14 @@
+"""`supervisor files`: prints where the manual, the files for deployment and the example handlers are."""
+
+from supervisor.cli.options import Json
+
+
+def files(as_json: Json = False) -> None:
+    """Print the directory with this version's manual (docs/), deployment files (deploy/) and example handlers."""
+    from supervisor.cli import output
+    from supervisor.runtime.package import shipped_files
+
+    if as_json:
+        output.print_json({"directory": str(shipped_files())})
+    else:
+        print(shipped_files())

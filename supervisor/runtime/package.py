@@ -1,0 +1,67 @@
+"""How this package was installed: where its manual and its examples are, and which command adds an extra.
+
+Always true: no command asks an index for `pg-supervisor`, where that name may belong to another project. A command
+names the packages of the extra instead. So it keeps this version, and works after the wheel's file has been deleted.
+
+Elsewhere: what the wheel contains (pyproject.toml); the page for users (docs/install.md).
+"""
+
+import re
+import shlex
+import sys
+from importlib import metadata
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from supervisor.errors import SupervisorError
+
+_NAME: Final = "pg-supervisor"
+_SOURCE: Final = Path(__file__).resolve().parents[2]
+
+
+def shipped_files() -> Path:
+    """The directory with docs/, deploy/ and handlers/. Raises SupervisorError if this installation has none."""
+    if (_SOURCE / "pyproject.toml").is_file() and (_SOURCE / "docs").is_dir():
+        return _SOURCE
+    for installed in metadata.distributions(name=_NAME):
+        for file in installed.files or ():
+            if file.match(f"share/{_NAME}/README.md") and (found := Path(file.locate())).is_file():
+                return found.resolve().parent
+    raise SupervisorError(
+        f"this installation lacks share/{_NAME}, with the manual and the example handlers: "
+        "install the package again, into a virtual environment"
+    )
+
+
+def extra_command(extra: str) -> str:
+    """The shell command that adds *extra* to this installation."""
+    of_image = Path(sys.prefix, "image-extras")  # the Dockerfile writes it
+    if of_image.is_file():
+        extras = [*of_image.read_text().replace(",", " ").split(), extra]
+        return f"docker build --build-arg EXTRAS={','.join(extras)} ."
+    return shlex.join([*_installer(), *(_packages_of(extra) or [f"{_SOURCE}[{extra}]"])])
+
+
+def _installer() -> list[str]:
+    """The start of a command that installs packages into the environment of this process."""
+    environment, installed = Path(sys.prefix), _installed()
+    if (environment / "pipx_metadata.json").is_file():
+        return ["pipx", "inject", environment.name]
+    if installed is not None and (installed.read_text("INSTALLER") or "").strip() == "uv":
+        return ["uv", "pip", "install", "--python", sys.executable]
+    if find_spec("pip") is None:
+        return ["pip", "--python", sys.executable, "install"]
+    return [sys.executable, "-m", "pip", "install"]
+
+
+def _installed() -> metadata.Distribution | None:
+    return next(iter(metadata.distributions(name=_NAME)), None)
+
+
+def _packages_of(extra: str) -> list[str]:
+    """What *extra* requires; nothing in a clone that is not installed."""
+    installed = _installed()
+    lines = (installed.requires or []) if installed is not None else []
+    wanted = re.compile(rf"""(.+?) *; *extra == ['"]{re.escape(extra)}['"]""")
+    return [found[1] for line in lines if (found := wanted.fullmatch(line))]
