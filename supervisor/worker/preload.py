@@ -19,9 +19,11 @@ Elsewhere: what cannot be shared (fork_hazards.py); replacing the fork server (p
 import contextlib
 import gc
 import importlib
+import io
 import json
 import os
 import signal
+import sys
 import time
 import traceback
 from pathlib import Path
@@ -76,6 +78,8 @@ def _rss_mb() -> float:
 def _import_here() -> None:
     """Import the handlers in this process, and keep the error if that fails."""
     global failure
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # workers end without a flush: what handlers print would be lost
     try:
         import_handlers(_modules)
     except HandlersFailed as error:
