@@ -21,6 +21,7 @@ from supervisor.cli.service import leave, prepare, run_parent, set_up_log
 from supervisor.db.chosen import database
 from supervisor.errors import DatabaseUnavailable, SupervisorError
 from supervisor.runtime import exit_codes, log
+from supervisor.runtime.systemd import Systemd
 
 if TYPE_CHECKING:
     from supervisor.attached.process import Order
@@ -62,6 +63,7 @@ class _Owner:
 
 def main() -> int:
     """Run the service that the owner orders. Returns the exit code."""
+    Systemd.take()  # only the owner reports to systemd
     fd = int(sys.argv[1])
     os.set_inheritable(fd, False)
     link = Connection(fd)

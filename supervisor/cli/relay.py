@@ -66,10 +66,12 @@ def _serve(role: "Role", **flags: Any) -> None:
     code: int = exit_codes.SOFTWARE
     try:
         from supervisor.outbox import standalone
+        from supervisor.runtime.systemd import Systemd
 
+        systemd = Systemd.take()
         settings = load(**flags)
         with database(settings) as address:
-            code = standalone.run(role, settings, address)
+            code = standalone.run(role, settings, address, systemd)
     except SupervisorError as error:
         code = report(error)
     except Exception:

@@ -35,6 +35,7 @@ from supervisor.outbox.outbox_metrics import of_outbox
 from supervisor.runtime.health_server import STALE_S, HealthServer
 from supervisor.runtime.lateness import Lateness
 from supervisor.runtime.log import LogThrottle, dropped_lines, get_logger
+from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
@@ -121,8 +122,8 @@ class RoleHealth:
         }
 
 
-def run(role: Role, settings: Settings, database_url: str) -> int:
-    """Run a relay or a consumer until a signal; returns the exit code.
+def run(role: Role, settings: Settings, database_url: str, systemd: Systemd) -> int:
+    """Run a relay or a consumer until a signal, and report to *systemd*; returns the exit code.
 
     Raises:
         BrokerRefused: The broker's address cannot be used.
@@ -130,16 +131,16 @@ def run(role: Role, settings: Settings, database_url: str) -> int:
         SettingsInvalid: The health port cannot be bound.
     """
     if settings.health_port is None:
-        return uvloop.run(_work(role, settings, database_url))
+        return uvloop.run(_work(role, settings, database_url, RoleHealth(role), systemd))
     directory = metrics.make_directory(settings.run_dir)
     try:
         metrics.setup(directory, role)
-        return uvloop.run(_run(role, settings, database_url, directory, settings.health_port))
+        return uvloop.run(_run(role, settings, database_url, directory, settings.health_port, systemd))
     finally:
         metrics.remove_directory(directory)
 
 
-async def _run(role: Role, settings: Settings, database_url: str, directory: Path, port: int) -> int:
+async def _run(role: Role, settings: Settings, database_url: str, directory: Path, port: int, systemd: Systemd) -> int:
     health, facts = RoleHealth(role), metrics.Gauges()
     server = HealthServer(
         health,
@@ -149,15 +150,12 @@ async def _run(role: Role, settings: Settings, database_url: str, directory: Pat
     )
     server.start()
     _logger(role).info(f"{role}.page", health_host=settings.health_host, health_port=server.port)
-    loop = asyncio.get_running_loop()
-    seeing = [loop.create_task(_tick(health)), loop.create_task(_watch(role, settings, database_url, health, facts))]
+    watching = asyncio.create_task(_watch(role, settings, database_url, health, facts))
     try:
-        return await _work(role, settings, database_url, health.works)
+        return await _work(role, settings, database_url, health, systemd)
     finally:
-        health.stopped()
-        for task in seeing:
-            task.cancel()
-        await asyncio.gather(*seeing, return_exceptions=True)
+        watching.cancel()
+        await asyncio.gather(watching, return_exceptions=True)
         server.stop()
 
 
@@ -165,11 +163,19 @@ def _logger(role: Role) -> Any:
     return get_logger("relay" if role == "relay" else "consumer")
 
 
-async def _work(
-    role: Role, settings: Settings, database_url: str, on_begun: Callable[[Working], None] = lambda _: None
-) -> int:
+async def _work(role: Role, settings: Settings, database_url: str, health: RoleHealth, systemd: Systemd) -> int:
+    def begun(working: Working) -> None:
+        health.works(working)
+        systemd.ready()
+
     work = roles.relay if role == "relay" else roles.consume
-    return await work(settings, database_url, on_begun=on_begun)
+    stop, ticking = asyncio.Event(), asyncio.create_task(_tick(health))
+    with systemd.reporting(health, stop, settings.drain_timeout_s):
+        try:
+            return await work(settings, database_url, until=stop, on_begun=begun)
+        finally:
+            health.stopped()
+            ticking.cancel()
 
 
 async def _tick(health: RoleHealth) -> None:
