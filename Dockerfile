@@ -23,11 +23,16 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     python scripts/requirements.py "$EXTRAS" > requirements.txt \
     && python -m pip --python /opt/supervisor/bin/python install --quiet --only-binary :all: \
        --constraint constraints.txt --requirement requirements.txt
-COPY README.md LICENSE ./
+COPY CHANGELOG.md README.md LICENSE ./
+COPY docs/ docs/
+# For `supervisor demo`, unless you have removed it.
+COPY handlers/lab.p[y] handlers/
 COPY supervisor/ supervisor/
 COPY deploy/docker/livez.py deploy/docker/
 RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
-    python -m pip --python /opt/supervisor/bin/python install --quiet --no-deps . \
+    mkdir -p handlers \
+    && python -m pip --python /opt/supervisor/bin/python install --quiet --no-deps . \
+    && echo "$EXTRAS" > /opt/supervisor/image-extras \
     && cp constraints.txt deploy/docker/livez.py /opt/supervisor/
 
 FROM python:3.13-slim AS runtime

@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test check lowest chaos bench docs lock clean deploy-tools
+.PHONY: help demo run test check lowest chaos bench docs lock release clean deploy-tools
 export PYTHON
 ARGS ?=
 # Test files side by side, each process with servers of its own. They wait as much as they compute: each takes
@@ -21,6 +21,7 @@ help: ## Show this list
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write docs/settings.md and docs/metrics.md anew"
 	@echo "make lock    write constraints.txt anew"
+	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"
 	@echo "make clean   remove .venv, those of peers and tools, and caches"
 	@echo "More words go in ARGS: make demo ARGS=--json   make test ARGS='-k drain'"
 
@@ -77,6 +78,10 @@ docs:
 
 lock:
 	@sh scripts/lock.sh
+
+release: deploy-tools
+	@sh scripts/venv.sh dev
+	@.venv/bin/python scripts/release.py --helm .venv-deploy/bin/helm "$(VERSION)"
 
 clean:
 	rm -rf .venv .venv-deploy .venv-peers build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

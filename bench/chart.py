@@ -17,7 +17,7 @@ def draw(chart: Chart, file: Path) -> None:
     try:
         import matplotlib
     except ImportError:
-        raise SystemExit("charts need matplotlib: pip install 'pg-supervisor[bench]'") from None
+        raise SystemExit("charts need matplotlib: pip install '.[bench]'") from None
     matplotlib.use("agg")
     # The same figures give the same file.
     matplotlib.rcParams.update({"svg.hashsalt": "bench", "svg.fonttype": "none", "font.size": 9.0})

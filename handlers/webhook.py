@@ -27,7 +27,7 @@ enqueued. The address that was checked is the one that is connected to: a name t
 a moment later changes nothing. No redirect is followed, no more than ANSWER_BYTES are read, and an attempt ends within
 TOTAL_S.
 
-Needs httpx: pip install 'pg-supervisor[webhook]'. Without it only this kind fails, and says so.
+Needs httpx, which the extra `webhook` installs. Without it only this kind fails, and says so.
 
 Elsewhere: which addresses may be reached (_addresses.py).
 """
@@ -42,6 +42,7 @@ import hmac
 import json
 import os
 import ssl
+import sys
 import time
 from collections.abc import AsyncGenerator, Sequence
 from datetime import UTC, datetime
@@ -279,7 +280,9 @@ def _httpx() -> Any:
     try:
         import httpx
     except ImportError:
-        raise RuntimeError("webhooks need httpx: pip install 'pg-supervisor[webhook]' where the workers run") from None
+        raise RuntimeError(
+            f"webhooks need httpx where the workers run: pip --python {sys.executable} install httpx"
+        ) from None
     return httpx
 
 

@@ -9,7 +9,7 @@ Always true: nothing here opens a connection or starts a thread before the first
 before workers are forked.
 
 Elsewhere: which attempts have failed (worker/invoke.py); the page for users (docs/hooks.md). Needs
-pg-supervisor[sentry].
+the extra `sentry`.
 """
 
 from __future__ import annotations

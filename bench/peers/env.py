@@ -79,7 +79,7 @@ def _own_version(peer: Peer) -> str:
     try:
         return version("asyncpg") if peer.name == "bare" else version("psycopg")
     except PackageNotFoundError:
-        raise PeerMissing(f"{peer.name} needs asyncpg: pip install 'pg-supervisor[bench]'") from None
+        raise PeerMissing(f"{peer.name} needs asyncpg: pip install '.[bench]'") from None
 
 
 def _python(peer: Peer, home: Path) -> None:

@@ -27,6 +27,7 @@ from supervisor.cli.doctor import doctor
 from supervisor.cli.drain import drain
 from supervisor.cli.enqueue import enqueue
 from supervisor.cli.failures import report, report_fault, say
+from supervisor.cli.files import files
 from supervisor.cli.job_commands import Cancel, ReleaseOrder, Reschedule, Retry
 from supervisor.cli.job_failures import failures
 from supervisor.cli.job_logs import logs
@@ -79,7 +80,7 @@ def _root(
 
 _commands: tuple[Callable[..., None], ...] = (
     run_service, migrate, database, enqueue, signal, status, slots, doctor, dashboard, relay, consume, drain, demo,
-    mcp,
+    mcp, files,
 )  # fmt: skip
 for _command in _commands:
     app.command()(_command)

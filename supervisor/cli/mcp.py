@@ -66,9 +66,10 @@ def mcp(
     """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol)."""
     from supervisor.cli.service import load
     from supervisor.errors import SettingsInvalid
+    from supervisor.runtime.package import extra_command
 
     if find_spec("mcp") is None:
-        raise SettingsInvalid(["this command needs the package mcp: run pip install 'pg-supervisor[mcp]'"])
+        raise SettingsInvalid([f"this command needs the extra mcp: run {extra_command('mcp')}"])
     load(database_url=database_url, schema=schema)
     given = {"SUPERVISOR_DATABASE_URL": database_url, "SUPERVISOR_SCHEMA": schema}
     asyncio.run(_serve(role, {name: value for name, value in given.items() if value is not None}))

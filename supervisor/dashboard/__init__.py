@@ -21,6 +21,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from supervisor.errors import SettingsInvalid
+from supervisor.runtime.package import extra_command
 
 if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
@@ -41,7 +42,7 @@ def missing_packages(*, server: bool = True) -> list[str]:
 def require_packages(*, server: bool = True) -> None:
     """Raise SettingsInvalid, with the remedy, if a package that the dashboard needs is not installed."""
     if missing := missing_packages(server=server):
-        raise SettingsInvalid([f"the dashboard needs {', '.join(missing)}: run pip install 'pg-supervisor[dashboard]'"])
+        raise SettingsInvalid([f"the dashboard needs {', '.join(missing)}: run {extra_command('dashboard')}"])
 
 
 def dashboard_app(

@@ -14,10 +14,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from supervisor.errors import SupervisorError
+from supervisor.runtime.package import shipped_files
 
 _LAST_LINES = 15
 
@@ -40,7 +40,7 @@ class LabService:
         given["SUPERVISOR_RUN_DIR"] = self._run_dir.name
         self._process = subprocess.Popen(
             [sys.executable, "-m", "supervisor", "run"],
-            cwd=_where_handlers_are(),
+            cwd=shipped_files(),  # handlers/lab.py is there
             env={**kept, **given},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -128,13 +128,3 @@ class LabService:
                 self._started.setdefault(slot, []).append(time.monotonic())
             elif event.get("event") == "supervisor.ready":
                 self._ready.set()
-
-
-def _where_handlers_are() -> Path:
-    """The directory that contains handlers/lab.py: the current one, or that of the source."""
-    for place in (Path.cwd(), Path(__file__).resolve().parents[2]):
-        if (place / "handlers" / "lab.py").is_file():
-            return place
-    raise DemoFailed(
-        "handlers/lab.py was not found: only the source contains the demo's handlers; run `make demo` in a checkout"
-    )

@@ -28,6 +28,7 @@ from urllib.parse import parse_qsl, unquote
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.event import Event
 from supervisor.runtime import secrets
+from supervisor.runtime.package import extra_command
 
 GROUP: Final = "supervisor.brokers"
 
@@ -232,7 +233,7 @@ def find_driver(address: Address) -> Driver:
         except ModuleNotFoundError as error:
             if (error.name or "").partition(".")[0] not in needed:
                 raise
-            remedy = f'pip install "pg-supervisor[{extra}]"'
+            remedy = f"run {extra_command(extra)}"
             raise BrokerRefused(
                 address.setting, f"{scheme}:// needs a package that is not installed: {remedy}"
             ) from None

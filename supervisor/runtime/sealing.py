@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from supervisor.errors import CannotDecrypt, SettingsInvalid
+from supervisor.runtime.package import extra_command
 
 if TYPE_CHECKING:
     from cryptography.fernet import Fernet
@@ -52,9 +53,7 @@ class Keyring:
         try:
             from cryptography.fernet import Fernet
         except ImportError:
-            raise ValueError(
-                "needs the package cryptography: install pg-supervisor with its extra, pg-supervisor[encryption]"
-            ) from None
+            raise ValueError(f"needs the package cryptography: run {extra_command('encryption')}") from None
         self._keys: dict[str, Fernet] = {}
         given = [key.strip() for key in text.split(",") if key.strip()]
         for number, key in enumerate(given, 1):

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.client import tracing
 from supervisor.model.outcome import Outcome, is_failure
 from supervisor.runtime.log import LogThrottle, add_source, get_logger
+from supervisor.runtime.package import extra_command
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 from supervisor.worker.run import Run
@@ -96,7 +97,7 @@ def start(settings: Settings, worker: str) -> Traces:
         provider = _by_environment(worker) if settings.traces == "on" else _by_function(settings.traces)
     except ImportError as error:
         reason = str(error)
-        remedy = "pip install pg-supervisor[otel] and an exporter, or check the name"
+        remedy = f"check that the exporter is installed and its name is right; for the rest run {extra_command('otel')}"
         if error.name and not error.name.startswith("opentelemetry"):
             remedy = "check SUPERVISOR_TRACES=module:function"
     except Exception as error:  # the user's function or an exporter failed

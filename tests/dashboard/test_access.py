@@ -71,7 +71,7 @@ def test_a_missing_package_is_told_with_the_command_that_brings_it(db: Database)
             [sys.executable, "-c", hidden, command], cwd=ROOT, env=env, capture_output=True, text=True, timeout=30
         )
         assert done.returncode == exit_codes.CONFIG, done.stderr
-        assert "pip install 'pg-supervisor[dashboard]'" in done.stderr.splitlines()[-1]
+        assert " 'starlette>=" in done.stderr.splitlines()[-1]
         assert "Traceback" not in done.stderr
 
 

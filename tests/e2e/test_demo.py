@@ -16,6 +16,7 @@ from supervisor.demo.figures import Report
 from supervisor.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database
+from tests.support.packages import installed
 from tests.support.service import ROOT
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
@@ -30,11 +31,11 @@ Start = Callable[..., "subprocess.Popen[str]"]
 def demo(db: Database, tmp_path: Path) -> Iterator[Start]:
     started: list[subprocess.Popen[str]] = []
 
-    def start(*words: str) -> subprocess.Popen[str]:
-        env = {**CLEAN, "PYTHONPATH": str(ROOT), "SUPERVISOR_DATABASE_URL": db.conninfo}
-        process = warm.Popen(
-            [sys.executable, "-m", "supervisor", "demo", *words],
-            cwd=tmp_path,  # from anywhere: the lab's handlers are found beside the source
+    def start(*words: str, programs: Path | None = None) -> subprocess.Popen[str]:
+        env = {**CLEAN, "PYTHONPATH": "" if programs else str(ROOT), "SUPERVISOR_DATABASE_URL": db.conninfo}
+        process = (subprocess.Popen if programs else warm.Popen)(
+            [programs / "python" if programs else sys.executable, "-m", "supervisor", "demo", *words],
+            cwd=tmp_path,  # from anywhere: the lab's handlers come with the package
             env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
         )  # fmt: skip
         started.append(process)
@@ -67,8 +68,11 @@ def nothing_left(db: Database) -> None:
                 " 'pg-supervisor%%'", 0, params=[])  # fmt: skip
 
 
-def test_every_figure_is_as_the_article_says(db: Database, demo: Start) -> None:
-    process = demo("--json")
+def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path: Path) -> None:
+    """From a wheel, in a project with handlers of its own."""
+    (tmp_path / "handlers").mkdir()
+    (tmp_path / "handlers" / "lab.py").write_text("raise SystemExit('not for the demo')")
+    process = demo("--json", programs=installed(tmp_path / "environment"))
     out, err = process.communicate(timeout=DEADLINE_S)
     document = json.loads(out)
     assert (process.returncode, document["ok"], document["failure"]) == (exit_codes.OK, True, None), err

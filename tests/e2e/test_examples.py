@@ -15,6 +15,7 @@ from typing import Final
 
 import pytest
 
+from tests.support.packages import installed
 from tests.support.servers import Server
 from tests.support.sizes import FULL
 from tests.support.tools import missing
@@ -27,27 +28,16 @@ pytestmark = pytest.mark.timeout(400)  # installing waits for downloads
 
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    place = tmp_path_factory.mktemp("wheel")
-    pip("wheel", "--no-deps", "--wheel-dir", str(place), str(ROOT))
-    [built] = place.glob("*.whl")
-    return built
-
-
-@pytest.fixture(scope="module")
-def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], Path]:
-    """Returns the directory of an environment for an example and a version of Python."""
+def environment(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], Path]:
+    """Returns the programs of an environment for an example and a version of Python."""
     made: dict[tuple[str, ...], Path] = {}
 
     def find(example: str, version: str) -> Path:
         examples = (example,) if FULL else tuple(EXAMPLES)
         if (version, *examples) not in made:
             place = tmp_path_factory.mktemp("environment")
-            subprocess.run([interpreter(version), "-m", "venv", "--without-pip", str(place)], check=True, timeout=60)
             wanted = [f"--requirement={ROOT}/docs/examples/{name}/requirements.txt" for name in examples]
-            constraints = f"--constraint={ROOT}/constraints.txt"
-            pip("--python", f"{place}/bin/python", "install", "--no-compile", constraints, str(wheel), *wanted)
-            made[version, *examples] = place
+            made[version, *examples] = installed(place, *wanted, python=interpreter(version))
         return made[version, *examples]
 
     return find
@@ -58,7 +48,7 @@ def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Callab
 def test_an_example_passes_its_tests(
     example: str, version: str, environment: Callable[[str, str], Path], server: Server, tmp_path: Path
 ) -> None:
-    programs = environment(example, version) / "bin"
+    programs = environment(example, version)
     place = tmp_path / example  # a copy, out of reach of this repository's modules and settings
     shutil.copytree(ROOT / "docs/examples" / example, place, ignore=shutil.ignore_patterns("__pycache__", ".*"))
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PYTHON", "PG"))}
@@ -99,13 +89,3 @@ def interpreter(version: str) -> str:
         if shutil.which(program) and subprocess.run(asked, capture_output=True, text=True).stdout.strip() == version:
             return program
     missing(f"Python {version} with its module venv is not installed")
-
-
-def pip(*words: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "pip", "--quiet", "--no-input", "--disable-pip-version-check", *words],
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 0, done.stderr

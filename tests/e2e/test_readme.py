@@ -1,47 +1,45 @@
-"""The README's first handler and first job work as they are printed."""
+"""The README's first screen works as it is printed, for a user who has installed nothing yet."""
 
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
-from tests.support.database import Database
+import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.packages import ROOT, NewUser, repository, wheel
+from tests.support.sizes import FULL
 
-RUN_WHAT_IS_DUE = """
-import asyncio, sys
-import psycopg
-import handlers.welcome
-from supervisor.testing import drain
-
-async def main() -> None:
-    async with await psycopg.AsyncConnection.connect(sys.argv[1]) as conn:
-        print(*[run.status for run in await drain(conn)])
-
-asyncio.run(main())
-"""
+# Root's embedded server is outside of the home, so the database would outlive the test.
+DROP_DATABASE = r"""supervisor database --psql <<'END'
+\set ON_ERROR_STOP on
+\set own :DBNAME
+\connect template1
+drop database :"own" with (force);
+END"""
 
 
-def python(place: Path, *words: str) -> str:
-    done = subprocess.run(
-        [sys.executable, *words], cwd=place, env={**os.environ, "PYTHONPATH": str(place)},
-        capture_output=True, text=True, timeout=60,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
 
 
-def test_the_first_handler_runs_the_first_job(db: Database, tmp_path: Path) -> None:
-    welcome, signup = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
-    (tmp_path / "handlers").mkdir()
-    (tmp_path / "handlers" / "__init__.py").touch()  # as in a clone; without it the installed package comes first
-    (tmp_path / "handlers" / "welcome.py").write_text(welcome)
-    (tmp_path / "signup.py").write_text(signup)
+@pytest.mark.timeout(600)  # installing waits for downloads
+@pytest.mark.parametrize("source", ["wheel", "clone"] if FULL else ["wheel"])
+def test_a_new_user_sees_a_job_run_and_adds_one_from_code(source: str, tmp_path: Path) -> None:
+    (welcome, signup), (first, from_code) = blocks("python"), blocks("sh")
+    user = NewUser(tmp_path)
+    if source == "clone":
+        repository(user.directory)
+    else:
+        first = first.replace("'.[", f"'{wheel()}[")
+    (user.directory / "welcome.py").write_text(welcome)
+    (user.directory / "signup.py").write_text(signup)
 
-    python(tmp_path, "signup.py", db.conninfo)
+    assert len(first.splitlines()) == 3
+    assert user.types(first).stdout.endswith("\nwelcome, user 7\n")
 
-    assert db.rows("select id from users") == [(7,)]
-    assert db.rows("select kind, payload from supervisor.job") == [("email.welcome", {"user_id": 7})]
-    assert python(tmp_path, "-c", RUN_WHAT_IS_DUE, db.conninfo) == "welcome, user 7\ndone\n"
+    user.env["PATH"] = f"{user.directory}/.venv/bin:{user.env['PATH']}"
+    try:
+        with user.running("supervisor run --handlers welcome", until="supervisor.ready") as service:
+            user.types(from_code)
+            assert "welcome, user 8\n" in service
+    finally:
+        user.types(DROP_DATABASE)

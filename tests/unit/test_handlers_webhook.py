@@ -374,7 +374,7 @@ async def test_without_httpx_the_job_says_what_to_install(receiver: Receiver, mo
         return real(name, *args, **kwargs)
 
     monkeypatch.setattr(builtins, "__import__", without)
-    with pytest.raises(RuntimeError, match=r"pip install 'pg-supervisor\[webhook\]'"):
+    with pytest.raises(RuntimeError, match=r"pip --python .* install httpx"):
         await send(receiver)
 
 

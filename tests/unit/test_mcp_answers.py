@@ -54,4 +54,4 @@ def test_values_are_never_options():
 def test_without_its_package_the_command_names_the_remedy(monkeypatch, capsys):
     monkeypatch.setattr("supervisor.cli.mcp.find_spec", lambda _name: None)
     assert run(["mcp"], "supervisor") == exit_codes.CONFIG
-    assert "pip install 'pg-supervisor[mcp]'" in capsys.readouterr().err
+    assert " 'mcp>=" in capsys.readouterr().err

@@ -48,7 +48,7 @@ def test_a_missing_extra_is_named_with_its_remedy(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setitem(sys.modules, "nats", None)
     for loaded in [name for name in sys.modules if name.startswith("supervisor.outbox.brokers.nats")]:
         monkeypatch.delitem(sys.modules, loaded)
-    with pytest.raises(BrokerRefused, match=r'pip install "pg-supervisor\[nats\]"'):
+    with pytest.raises(BrokerRefused, match=r"pip install .*nats-py>="):
         find_driver(Address.parse("nats://h", WHERE))
 
 

@@ -76,4 +76,4 @@ def test_without_the_extra_the_worker_says_what_to_install_and_goes_on(
     [line] = told
     assert line["event"] == "traces.failed"
     assert "opentelemetry" in line["reason"]
-    assert "pg-supervisor[otel]" in line["remedy"]
+    assert " 'opentelemetry-sdk>=" in line["remedy"]
