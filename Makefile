@@ -16,7 +16,7 @@ help: ## Show this list
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
 	@echo "make chaos   half an hour of faults under load, and the verdict; ARGS='--seconds 60 --seed 7' for less"
-	@echo "make bench   all benches against peers on this machine (25 minutes), docs/benchmarks.md and README's figures made of them"
+	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write docs/settings.md and docs/metrics.md anew"

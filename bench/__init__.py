@@ -10,7 +10,8 @@ enqueue    singly, in bulk, many writers    scale     1-64 workers
 pinned     under an old snapshot            idle      a node with nothing to do
 backlog    at the head of a long queue      memory    beyond shared pages, over many jobs
 history    beside a long history            lab       500 jobs, one of them slow
-steps      of durable jobs
+steps      of durable jobs                  mixed     handlers that wait, large payloads
+paused     a backlog added under a pause    sync      plain handlers
 crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 stats.py   medians and spread               machine.py   what the figures were measured on
@@ -19,7 +20,7 @@ ground.py  server, databases, turns         emptying.py  the rate at which a ser
 peers/     bare loops and other queues      pgbench.py   plain SQL to compare with
 report.py, chart.py  what comes out         jobs.py      the handlers that are run
 care.py    partitions and indexes, renewed under load
-waiting.py jobs that wait in a step
+waiting.py jobs that wait in a step         workload.py  what jobs carry and do
 
 To add one: a module with HELP, `arguments(parser)` and `run(options, say) -> Report`, named in __main__.py and
 suite.toml, and a tiny run of it in tests/bench.

@@ -19,8 +19,8 @@ from typing import Any, Final
 import psycopg
 
 from bench import parts, pgbench
-from bench.ground import Ground, in_turns, opened, place, row, until
-from bench.jobs import noop
+from bench.ground import Ground, in_turns, opened, place, row, until, until_empty
+from bench.jobs import call, noop
 from bench.peers.crew import Crew, tell
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
@@ -28,16 +28,16 @@ from bench.report import Chart, Report, Say, Shown, Table
 from bench.server import BenchServer
 from bench.service import BenchService
 from bench.stats import Summary, readable
+from bench.workload import NOTHING, Workload
 from supervisor.settings import PREFETCH_SHORT
 
 HELP: Final = "how fast workers empty a backlog of no-op jobs, and what a job costs"
-NOTE: Final = "x" * 100
+NOTE: Final = NOTHING.note
 ROUND_DEADLINE_S: Final = 120.0
 PEER_DEADLINE_S: Final = 60.0
 BARE: Final = "service"
 KEEPING: Final = "service, history"
 PLAIN: Final = "plain SQL"
-_POLL_S: Final = 0.01
 _PARTS_OF: Final = 400
 _PARTS_ROUNDS: Final = 60
 # What a slow peer's round is cut to, so that it ends: figures are rates.
@@ -87,18 +87,20 @@ def at_once(settings: Mapping[str, int]) -> int:
     return settings["concurrency"] + settings.get("prefetch", PREFETCH_SHORT)
 
 
-def against(parser: argparse.ArgumentParser) -> None:
-    """The option that names peers."""
+def against(parser: argparse.ArgumentParser, known: Sequence[str] = OTHERS) -> None:
+    """The option that names some of the *known* peers."""
+    parser.set_defaults(known_peers=known)
     parser.add_argument(
-        "--against", default="", metavar="PEER,...", help=f"peers to run beside it: {', '.join(OTHERS)}; or all"
+        "--against", default="", metavar="PEER,...", help=f"peers to run beside it: {', '.join(known)}; or all"
     )
 
 
 def peers(options: argparse.Namespace, say: Say) -> dict[str, Installed]:
     """The bare loop and the peers asked for, installed; those that cannot be are told and left out."""
-    names = OTHERS if options.against == "all" else tuple(filter(None, options.against.split(",")))
-    if unknown := [name for name in names if name not in OTHERS]:
-        raise SystemExit(f"unknown peers: {', '.join(unknown)}; there are {', '.join(OTHERS)}")
+    known = options.known_peers
+    names = known if options.against == "all" else tuple(filter(None, options.against.split(",")))
+    if unknown := [name for name in names if name not in known]:
+        raise SystemExit(f"unknown peers: {', '.join(unknown)}; there are {', '.join(known)}")
     found = {}
     for name in ("bare", *names):
         try:
@@ -120,13 +122,13 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     others = peers(options, say)
     with opened(options, say) as ground:
         measure = {
-            **{name: partial(_service, ground, jobs, settings, name == KEEPING) for name in kept},
-            **{name: partial(_peer, ground, jobs, other) for name, other in others.items()},
+            **{name: partial(service_round, ground, jobs, settings, name == KEEPING) for name in kept},
+            **{name: partial(peer_round, ground, jobs, other) for name, other in others.items()},
             PLAIN: partial(_plain, ground, jobs),
         }
 
         def one(name: str, number: int) -> Round:
-            found = _tried(name, partial(measure[name], f"drain_{number}"), again=name in others, say=say)
+            found = tried(name, partial(measure[name], f"drain_{number}"), again=name in others, say=say)
             say(f"round {number}: {name} {readable(found.rate)} jobs/s ({found.seconds:.2f} s)")
             return found
 
@@ -136,7 +138,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         return _report(ground, rounds, made_of, {**settings, "jobs": jobs}, others, say)
 
 
-def _tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) -> Round:
+def tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) -> Round:
     """A peer may hang now and then, computing for ever: then its round is taken once more."""
     try:
         return measure()
@@ -147,40 +149,36 @@ def _tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) ->
         return measure()
 
 
-def _service(ground: Ground, jobs: int, settings: dict[str, int], history: bool, database: str) -> Round:
+def service_round(
+    ground: Ground, jobs: int, settings: dict[str, int], history: bool, database: str, workload: Workload = NOTHING
+) -> Round:
+    """The service empties one backlog."""
     with (
         ground.database(database) as url,
         psycopg.connect(url, autocommit=True) as watch,
         psycopg.connect(url) as conn,
-        BenchService(url, **settings, **({} if history else {"keep_history_days": 0})) as service,
+        BenchService(url, workload.env, **settings, **({} if history else {"keep_history_days": 0})) as service,
     ):
         # Until it says that it waits, enqueueing would not wake it.
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         # A checkpoint afterwards would have each page of the queue written to the WAL once more, in whole.
         watch.execute("checkpoint")
         start = _wal(watch)
-        noop.enqueue_many(conn, [{"n": n, "note": NOTE} for n in range(jobs)])
+        (call if workload.wait_ms else noop).enqueue_many(conn, [{"n": n, "note": workload.note} for n in range(jobs)])
         last = row(conn, "select max(id) from supervisor.job")[0]
-        before, written = _cpu(ground.server, service), _wal(watch)
+        before, written = cpu_by_whom(ground.server, service), _wal(watch)
         began = time.monotonic()
         conn.commit()
-        # Asking for one row by its id costs next to nothing; whether any is left is asked once that one is gone.
-        until(
-            watch,
-            service,
-            f"select not exists (select from supervisor.job where id = {last})",
-            ROUND_DEADLINE_S,
-            _POLL_S,
-        )
-        until(watch, service, "select not exists (select from supervisor.job)", ROUND_DEADLINE_S, _POLL_S)
+        until_empty(watch, service, last, ROUND_DEADLINE_S)
         seconds = time.monotonic() - began
-        after, ended = _cpu(ground.server, service), _wal(watch)
+        after, ended = cpu_by_whom(ground.server, service), _wal(watch)
         if history and (count := row(watch, "select count(distinct id) from supervisor.history")[0]) != jobs:
             raise RuntimeError(f"{jobs} jobs were enqueued and {count} are in the history: nothing was measured")
-    return Round(jobs, seconds, _spent(before, after, jobs), (ended - written) / jobs, (ended - start) / jobs)
+    return Round(jobs, seconds, spent_per_job(before, after, jobs), (ended - written) / jobs, (ended - start) / jobs)
 
 
-def _peer(ground: Ground, jobs: int, peer: Installed, database: str) -> Round:
+def peer_round(ground: Ground, jobs: int, peer: Installed, database: str) -> Round:
+    """A peer empties one backlog."""
     jobs = min(jobs, _SLOW.get(peer.peer.name, jobs))
     with ground.database(database, schema=False) as url, psycopg.connect(url, autocommit=True) as watch:
         tell(peer, "setup", url)
@@ -200,7 +198,7 @@ def _peer(ground: Ground, jobs: int, peer: Installed, database: str) -> Round:
             until(watch, None, peer.peer.left.replace("count(*)", "count(*) = 0"), 30, 0.05)
             after = {"workers": crew.cpu_s(), "server": ground.server.cpu_s()}
             ended = _wal(watch)
-    return Round(jobs, seconds, _spent(before, after, jobs), (ended - written) / jobs, (ended - start) / jobs)
+    return Round(jobs, seconds, spent_per_job(before, after, jobs), (ended - written) / jobs, (ended - start) / jobs)
 
 
 def _plain(ground: Ground, jobs: int, database: str) -> Round:
@@ -211,15 +209,17 @@ def _plain(ground: Ground, jobs: int, database: str) -> Round:
         before, written = {"server": ground.server.cpu_s()}, _wal(watch)
         drained = pgbench.drain(ground.server, database, jobs)
         after, ended = {"server": ground.server.cpu_s()}, _wal(watch)
-    spent = _spent(before, after, drained.jobs)
+    spent = spent_per_job(before, after, drained.jobs)
     return Round(drained.jobs, drained.seconds, spent, (ended - written) / drained.jobs, (ended - start) / drained.jobs)
 
 
-def _cpu(server: BenchServer, service: BenchService) -> dict[str, float]:
+def cpu_by_whom(server: BenchServer, service: BenchService) -> dict[str, float]:
+    """Seconds of processor time so far: of the workers, the parent and the server."""
     return {**service.cpu_s(), "server": server.cpu_s()}
 
 
-def _spent(before: dict[str, float], after: dict[str, float], jobs: int) -> dict[str, float]:
+def spent_per_job(before: dict[str, float], after: dict[str, float], jobs: int) -> dict[str, float]:
+    """Microseconds per job between two readings of processor times."""
     return {who: round((after[who] - before[who]) / jobs * 1e6, 1) for who in after}
 
 
@@ -240,7 +240,7 @@ def _report(
     whole = {name: Summary.of([one.wal_whole for one in found]).median for name, found in rounds.items()}
     ours: list[str] = [name for name in (BARE, KEEPING) if name in rounds]
     ratios = {
-        name: {other: _ratio(rounds[name], rounds[other]) for other in rounds if other not in ours} for name in ours
+        name: {other: ratio(rounds[name], rounds[other]) for other in rounds if other not in ours} for name in ours
     }
     table = Table(
         "drain",
@@ -310,7 +310,7 @@ def _parts(found: parts.Found) -> Table:
     )
 
 
-def _ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> Summary:
+def ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> Summary:
     """Round by round: the two of a round ran within seconds of each other."""
     return Summary.of([one.rate / other.rate for one, other in zip(ours, theirs, strict=True)])
 
@@ -320,8 +320,8 @@ def _shown(
 ) -> list[Shown]:
     shown = []
     wanted = {
-        BARE: {"graphile-worker": 1.2, "bare": 0.75},
-        KEEPING: {"pg-boss": 1.3, "pgqueuer": 1.5, "oban": 5.0, "procrastinate": 35.0},
+        BARE: {"graphile-worker": 1.2, "bare": 0.85},
+        KEEPING: {"graphile-worker": 1.1, "pg-boss": 1.3, "pgqueuer": 1.5, "oban": 5.0, "procrastinate": 35.0},
     }
     for name, least in wanted.items():
         figure = "drain with history kept" if name == KEEPING else "drain without history"
@@ -329,12 +329,7 @@ def _shown(
             found = ratios.get(name, {}).get(other)
             if found is not None:
                 whom = "the bare asyncpg loop" if other == "bare" else other
-                shown.append(
-                    Shown(
-                        f"drain-{other}", figure, f">= {factor:g} x {whom}",
-                        f"{found.median:.2f} x ({found.low:.2f}-{found.high:.2f})", found.median >= factor,
-                    )
-                )  # fmt: skip
+                shown.append(Shown.at_least(f"drain-{other}", figure, factor, whom, found))
     if BARE in cpu:
         for who, most in (("workers", 15), ("server", 20)):
             spent = cpu[BARE][who]

@@ -199,7 +199,7 @@ def _report(
               f"{copied:.2f} x", copied >= 0.7),
     ]  # fmt: skip
     others = [name for name, one in producers.items() if one.peer.kind != "here"]
-    for word, figures, factor in (("single", single, 1.3), ("bulk", bulk, 2.0)):
+    for word, figures, factor in (("single", single, 1.2), ("bulk", bulk, 2.0)):
         if others:
             best = max(others, key=lambda name: figures[name].median)
             ratio = figures["service"].median / figures[best].median

@@ -104,3 +104,9 @@ def until(conn: Conn, service: BenchService | None, question: str, deadline_s: f
         if time.monotonic() > deadline:
             raise RuntimeError(f"still not so after {deadline_s:g} s: {question}: {service.tail() if service else ''}")
         time.sleep(every_s)
+
+
+def until_empty(conn: Conn, service: BenchService, last: int, deadline_s: float) -> None:
+    """Wait until no job is left. Until the job *last* is gone, ask only for its id, which costs next to nothing."""
+    until(conn, service, f"select not exists (select from supervisor.job where id = {last})", deadline_s, 0.01)
+    until(conn, service, "select not exists (select from supervisor.job)", deadline_s, 0.01)

@@ -4,7 +4,8 @@
     wake      a packet over a socket pair to another process that sleeps, as a parent wakes a worker
     trip      the shortest round trip to the server: `select 1` by asyncpg
     claim     one job of the plain table, as the bare loop claims it
-    work      one job of the queue, as a worker claims it
+    work      one job of the queue, as a worker finds it in its lane
+    by id     the same, as an idle worker claims a job that its wake-up has named
 
 After a pause each, as in `latency`: processors and caches have gone cold, and it is that which the steps cost; the same
 steps in a row take a fraction. So what a start takes is how many steps it has, and how much each of them touches.
@@ -30,7 +31,7 @@ from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import Lane, Mark
 
-STEPS: Final = ("notice", "wake", "trip", "claim", "work")
+STEPS: Final = ("notice", "wake", "trip", "claim", "work", "by id")
 _WARM: Final = 10
 _SCHEMA: Final = "supervisor"
 _CHANNEL: Final = "bench_hops"
@@ -53,7 +54,7 @@ async def _all(url: str, count: int, pause_s: tuple[float, float]) -> dict[str, 
             "wake": await _wake(count, pause_s),
             "trip": await _timed(count, pause_s, (await conn.prepare("select 1")).fetch),
             "claim": await _claim(conn, count, pause_s),
-            "work": await _work(house, count, pause_s),
+            **await _work(house, count, pause_s),
         }
     finally:
         await conn.close()
@@ -83,7 +84,7 @@ async def _claim(conn: asyncpg.Connection, count: int, pause_s: tuple[float, flo
     return await _timed(count, pause_s, claim.fetch, other.fetch)
 
 
-async def _work(conn: ServiceConnection, count: int, pause_s: tuple[float, float]) -> list[float]:
+async def _work(conn: ServiceConnection, count: int, pause_s: tuple[float, float]) -> dict[str, list[float]]:
     session, lanes, marks = secrets.randbits(62) | 1, [Lane("default", 0)], [Mark()]
     await worker_sql.open_session(conn, _SCHEMA, session=session, parent=1, name="bench", lease_s=86_400.0)
 
@@ -95,10 +96,17 @@ async def _work(conn: ServiceConnection, count: int, pause_s: tuple[float, float
             raise RuntimeError(f"a claim of one job brought {len(answer.jobs)}")
         marks[0] = answer.marks[0]
 
-    async def add() -> None:
-        await conn.execute("select supervisor.enqueue('bench.noop', '{}')")
+    added: list[int] = []
 
-    took = await _timed(count, pause_s, work, add)
+    async def add() -> None:
+        found = await conn.execute("select id from supervisor.enqueue('bench.noop', '{}')")
+        added[:] = [job async for (job,) in found]
+
+    async def by_id() -> None:
+        if await worker_sql.claim_one(conn, _SCHEMA, session=session, job_id=added[0]) is None:
+            raise RuntimeError(f"job {added[0]} could not be claimed by its id")
+
+    took = {"work": await _timed(count, pause_s, work, add), "by id": await _timed(count, pause_s, by_id, add)}
     await conn.execute("delete from supervisor.job")
     await worker_sql.close_session(conn, _SCHEMA, session=session)
     return took

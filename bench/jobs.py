@@ -6,7 +6,7 @@ import socket
 import time
 from datetime import UTC, datetime
 
-from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS
+from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS, WAIT_S
 from supervisor import Job, handler
 
 SOCKET = "BENCH_SOCKET"
@@ -22,6 +22,14 @@ async def noop(n: int, note: str) -> None:
 async def mark(n: int, note: str) -> None:
     """Tell the bench when this began, by a datagram."""
     _tell(f"{n} {time.monotonic_ns()}")
+    if WAIT_S:
+        await asyncio.sleep(WAIT_S)
+
+
+@handler("bench.call")
+async def call(n: int, note: str) -> None:
+    """Wait, as for the answer of another service."""
+    await asyncio.sleep(WAIT_S)
 
 
 def _tell(word: str) -> None:

@@ -75,6 +75,5 @@ def run(options: argparse.Namespace, say: Say) -> Report:
              "ratio": ratio.as_dict(), "server_us": made_of},
             [Table("lanes", ("", "jobs/s", "spread", "/ 1 queue"), rows), profile],
             Chart("lanes", "jobs/s", "bars", {name: [Summary.of(found).median] for name, found in rates.items()}),
-            [Shown("lanes", most, ">= 0.9 x one queue",
-                   f"{ratio.median:.2f} x ({ratio.low:.2f}-{ratio.high:.2f})", ratio.median >= 0.9)],
+            [Shown.at_least("lanes", most, 0.9, "one queue", ratio)],
         )  # fmt: skip

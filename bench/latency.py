@@ -65,9 +65,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
         def one(name: str, number: int) -> Round:
             if name == "service":
-                found = _service(ground, own, jobs, options.processes, f"latency_{number}")
+                found = service_round(ground, own, jobs, options.processes, f"latency_{number}")
             else:
-                found = _peer(ground, others[name], min(jobs, _SLOW.get(name, jobs)), f"latency_{number}")
+                found = peer_round(ground, others[name], min(jobs, _SLOW.get(name, jobs)), f"latency_{number}")
             say(f"round {number}: {name} p50 {found.p50:.2f} ms, p99 {found.p99:.2f} ms")
             return found
 
@@ -78,12 +78,13 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         return _report(ground, rounds, others, steps, {"jobs": jobs, "processes": options.processes}, say)
 
 
-def _service(ground: Ground, own: Installed, jobs: int, processes: int, database: str) -> Round:
+def service_round(ground: Ground, own: Installed, jobs: int, processes: int, database: str) -> Round:
+    """The service gets so many jobs of the producer *own*."""
     with (
         ground.database(database) as url,
         psycopg.connect(url, autocommit=True) as watch,
         Ear() as ear,
-        BenchService(url, {SOCKET: str(ear.path)}, processes=processes) as service,
+        BenchService(url, {SOCKET: str(ear.path), **own.workload.env}, processes=processes) as service,
     ):
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         kind = {"BENCH_KIND": mark.kind}
@@ -91,7 +92,8 @@ def _service(ground: Ground, own: Installed, jobs: int, processes: int, database
         return _round(sent, ear.heard(len(sent), _DEADLINE_S))
 
 
-def _peer(ground: Ground, peer: Installed, jobs: int, database: str) -> Round:
+def peer_round(ground: Ground, peer: Installed, jobs: int, database: str) -> Round:
+    """A peer gets so many jobs of its own producer."""
     with ground.database(database, schema=False) as url:
         tell(peer, "setup", url)
         # One process: with more, several would ask for the one job there is.
@@ -211,7 +213,7 @@ def _report(
 
 def _steps(steps: dict[str, float], service_ms: float, bare_ms: float) -> Table:
     """What both are made of; what is left is Python: of the parent, of the worker, of the loop."""
-    ours, theirs = steps["notice"] + steps["wake"] + steps["work"], steps["notice"] + steps["claim"]
+    ours, theirs = steps["notice"] + steps["wake"] + steps["by id"], steps["notice"] + steps["claim"]
     row = [(step, f"{took:.2f}", "") for step, took in steps.items()]
     return Table(
         "what a start is made of",
@@ -219,6 +221,6 @@ def _steps(steps: dict[str, float], service_ms: float, bare_ms: float) -> Table:
         [
             *row,
             ("bare loop: notice + claim", f"{theirs:.2f}", f"{bare_ms - theirs:+.2f}"),
-            ("service: notice + wake + work", f"{ours:.2f}", f"{service_ms - ours:+.2f}"),
+            ("service: notice + wake + by id", f"{ours:.2f}", f"{service_ms - ours:+.2f}"),
         ],
     )

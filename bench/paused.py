@@ -57,12 +57,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             {**ground.facts(), "jobs": jobs, "jobs_per_s": rates, "ratio": ratio.as_dict()},
             [Table("paused", ("the queue was", "jobs/s", "spread", "against not paused"), rows)],
             Chart("paused", "jobs/s", "bars", {name: [Summary.of(found).median] for name, found in rates.items()}),
-            [
-                Shown(
-                    "paused", f"{jobs:,} jobs added under a pause, then resumed", f">= {AT_LEAST:g} x without a pause",
-                    f"{ratio.median:.2f} x ({ratio.low:.2f}-{ratio.high:.2f})", ratio.median >= AT_LEAST,
-                )
-            ],
+            [Shown.at_least("paused", f"{jobs:,} jobs added under a pause", AT_LEAST, "without a pause", ratio)],
         )  # fmt: skip
 
 

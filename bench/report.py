@@ -6,7 +6,9 @@ Elsewhere: drawing charts (chart.py); the page with all reports (suite.py).
 import argparse
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, Self
+
+from bench.stats import Summary
 
 Say = Callable[[str], None]
 
@@ -73,6 +75,12 @@ class Shown:
     wanted: str
     measured: str
     reached: bool
+
+    @classmethod
+    def at_least(cls, key: str, figure: str, factor: float, of: str, ratio: Summary) -> Self:
+        """The target that *ratio* is at least *factor*; *of* names what is compared with."""
+        measured = f"{ratio.median:.2f} x ({ratio.low:.2f}-{ratio.high:.2f})"
+        return cls(key, figure, f">= {factor:g} x {of}", measured, ratio.median >= factor)
 
 
 @dataclass(frozen=True, slots=True)

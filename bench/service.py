@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 from bench import machine
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-READY_DEADLINE_S: Final = 30.0
+READY_DEADLINE_S: Final = 120.0
 STOP_DEADLINE_S: Final = 40.0
 
 

@@ -22,13 +22,14 @@ from typing import Final
 
 import psycopg
 
+from bench.emptying import NOTE
 from bench.ground import Ground, in_turns, opened, place, until
 from bench.jobs import SOCKET, steps, woken
 from bench.latency import Ear
 from bench.peers.crew import Crew, tell
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import DURABLE, PEERS
-from bench.peers.shell import LONG_STEPS, MARKS, NOTE, STEPS
+from bench.peers.shell import LONG_STEPS, MARKS, STEPS
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import Summary, percentile, readable

@@ -4,6 +4,8 @@ Each bench runs by itself, one after the other, with the arguments of suite.toml
 what was promised of it. The page is benchmarks.md.in with these put in; what bounds a figure that was not reached is
 told from suite.toml, only where it was not. Nothing else on the page is written by hand.
 
+Each section names its own machine and targets. So `--only` replaces some sections and keeps the others.
+
 Always true: a bench that fails is named on the page with its error, and the exit code says so.
 """
 
@@ -13,16 +15,18 @@ import re
 import textwrap
 import time
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from bench.chart import draw
 from bench.report import Bench, Report, Say, Shown, Table, as_dict
 
-HELP: Final = "all benches one after the other (about 25 minutes), and docs/benchmarks.md made of them"
+HELP: Final = "all benches one after the other (about an hour), and docs/benchmarks.md made of them"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
+_SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
+_HEADLINE: Final = re.compile(r"^\* \*\*([a-z]+)\*\*.*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
 _HERE: Final = Path(__file__).resolve().parent
 
 
@@ -34,8 +38,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--readme", type=Path, metavar="FILE", help="put the headline figures between this file's marks"
     )
     parser.add_argument("--figures", type=Path, metavar="FILE", help="all figures, as JSON")
-    parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only")
-    parser.add_argument("--peers", default="all", metavar="PEER,...", help="of drain, latency, enqueue; or none")
+    parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
+    parser.add_argument("--peers", default="all", metavar="PEER,...", help="of the benches that have peers; or none")
     parser.add_argument("--small", action="store_true", help="at sizes that show nothing: a test of the suite itself")
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the servers' files go (default: temporary)")
 
@@ -48,11 +52,13 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
         raise SystemExit(f"unknown benches: {', '.join(unknown)}; there are {', '.join(benches)}")
     reports: dict[str, Report] = {}
     failed: dict[str, str] = {}
+    commands: dict[str, str] = {}
     began = time.monotonic()
     for name in names:
         words = list(plan["small" if options.small else "run"].get(name, "").split())
         if name in plan["peers"]["benches"] and options.peers != "none":
             words += ["--against", options.peers]
+        commands[name] = " ".join([name, *words])
         if options.dir:
             words += ["--dir", str(options.dir)]
         say(f"\n== {name} {' '.join(words)}")
@@ -65,17 +71,21 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
             say(f"{name} failed: {failed[name]}")
         else:
             say(reports[name].line)
-    _write(options, plan, reports, failed, time.monotonic() - began)
+    _write(options, plan, commands, reports, failed)
     say(f"\nwritten: {options.out} ({(time.monotonic() - began) / 60:.1f} minutes)")
     return 1 if failed else 0
 
 
 def _write(
-    options: argparse.Namespace, plan: dict[str, Any], reports: dict[str, Report], failed: dict[str, str], took_s: float
+    options: argparse.Namespace,
+    plan: dict[str, Any],
+    commands: dict[str, str],
+    reports: dict[str, Report],
+    failed: dict[str, str],
 ) -> None:
     charts = options.charts or options.out.parent / options.out.stem
     charts.mkdir(parents=True, exist_ok=True)
-    sections = []
+    sections = _parts(_SECTION, options.out.read_text() if options.out.exists() else "")
     for name, report in reports.items():
         text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), "", _wrapped(report.line), ""]
         for table in report.tables:
@@ -84,69 +94,66 @@ def _write(
             file = charts / f"{name}.svg"
             draw(report.chart, file)
             text += [f"![{report.chart.title}]({file.relative_to(options.out.parent)})", ""]
-        sections.append("\n".join(text))
+        if report.shown:
+            text += [_promised(report.shown), "", *_missed(report.shown, plan["bounds"])]
+        sections[name] = "\n".join([*text, _wrapped(f"`python -m bench {commands[name]}`. {_machine(report.figures)}")])
     for name, error in failed.items():
-        sections.append(f"## {name}\n\nIt could not measure: `{error}`\n")
-    shown = [one for report in reports.values() for one in report.shown]
-    first = next((report.figures for report in reports.values() if "machine" in report.figures), {})
-    filled = (_HERE / "benchmarks.md.in").read_text()
-    for word, value in {
-        "machine": _machine(first),
-        "minutes": f"{took_s / 60:.0f}",
-        "promised": _promised(shown),
-        "missed": _missed(shown, plan["bounds"]),
-        "sections": "\n".join(sections),
-    }.items():
-        filled = filled.replace("{{" + word + "}}", value)
-    options.out.write_text(filled.rstrip() + "\n")
+        sections[name] = f"## {name}\n\nIt could not measure: `{error}`"
+    sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
+    filled = (_HERE / "benchmarks.md.in").read_text().replace("{{targets}}", _targets(sections))
+    options.out.write_text(filled.replace("{{sections}}", "\n\n".join(sections.values())))
     if options.readme:
-        options.readme.write_text(_between_marks(options.readme.read_text(), _headlines(plan, reports)))
+        options.readme.write_text(_with_headlines(options.readme.read_text(), plan["readme"]["benches"], reports))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
         options.figures.write_text(json.dumps({"figures": everything, "failed": failed}, indent=2, default=str) + "\n")
 
 
-def _headlines(plan: dict[str, Any], reports: dict[str, Report]) -> str:
-    """A line for each bench that suite.toml selects for the README. It names the machine once, for all lines."""
-    lines = []
-    for name in plan["readme"]["benches"]:
-        if name in reports:
-            line = reports[name].line.removeprefix(f"{name}: ")
-            line = re.sub(r"[;(,] ?[0-9]+ cores shared with [^)]*\)", ")", line).replace(" ()", "").replace(" )", "")
-            item = f"* **{name}**: {line}. `python -m bench {name}`"
-            lines.append(_wrapped(item, "  "))
-    return "\n".join(lines)
+def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
+    """What *text* says of each bench, by its name."""
+    return {found[1]: found[0].rstrip() for found in pattern.finditer(text)}
+
+
+def _with_headlines(readme: str, names: Sequence[str], reports: dict[str, Report]) -> str:
+    """*readme* with a line for each of these benches between its marks. It names the machine once, for all lines."""
+    before, began, rest = readme.partition(BEGIN)
+    old, ended, after = rest.partition(END)
+    if not (began and ended):
+        raise SystemExit(f"--readme: the file has no marks {BEGIN} and {END}")
+    lines = _parts(_HEADLINE, old)
+    for name, report in reports.items():
+        line = report.line.removeprefix(f"{name}: ")
+        line = re.sub(r"[;(,] ?[0-9]+ cores shared with [^)]*\)", ")", line).replace(" ()", "").replace(" )", "")
+        lines[name] = _wrapped(f"* **{name}**: {line}. `python -m bench {name}`", "  ")
+    return "\n".join([before + BEGIN, *(lines[name] for name in names if name in lines), END + after])
 
 
 def _wrapped(text: str, indent: str = "") -> str:
     return textwrap.fill(text, 118, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-def _between_marks(text: str, short: str) -> str:
-    before, began, rest = text.partition(BEGIN)
-    _, ended, after = rest.partition(END)
-    if not (began and ended):
-        raise SystemExit(f"--readme: the file has no marks {BEGIN} and {END}")
-    return f"{before}{BEGIN}\n{short}\n{END}{after}"
-
-
-def _promised(shown: list[Shown]) -> str:
+def _promised(shown: Sequence[Shown]) -> str:
     rows = [(one.figure, one.wanted, one.measured, "yes" if one.reached else "**no**") for one in shown]
-    return Table("", ("figure", "wanted", "measured", "reached"), rows).markdown() if rows else "Nothing was measured."
+    return Table("", ("target", "wanted", "measured", "reached"), rows).markdown()
 
 
-def _missed(shown: list[Shown], bounds: dict[str, str]) -> str:
-    missed = [one for one in shown if not one.reached]
-    if not missed:
-        return "Every figure was reached."
-    unsaid = "The reason is not known yet."
-    return "\n".join(
-        _wrapped(f"* **{one.figure}** ({one.wanted}): {one.measured}. {bounds.get(one.key, unsaid)}", "  ")
-        for one in missed
-    )
+def _missed(shown: Sequence[Shown], bounds: dict[str, str]) -> list[str]:
+    """A paragraph for each reason why targets were not reached."""
+    missed: dict[str, list[str]] = {}
+    for one in shown:
+        if not one.reached:
+            missed.setdefault(bounds.get(one.key, "The reason is not known yet."), []).append(one.wanted)
+    return [_wrapped(f"**Not reached** ({'; '.join(wanted)}). {reason}") + "\n" for reason, wanted in missed.items()]
+
+
+def _targets(sections: dict[str, str]) -> str:
+    rows = [
+        (f"[{name}](#{name})", str(text.count(" yes |\n")), str(text.count(" **no** |\n")))
+        for name, text in sections.items()
+    ]
+    return Table("", ("bench", "targets reached", "not reached"), rows).markdown()
 
 
 def _machine(figures: dict[str, Any]) -> str:
-    found, shown = figures.get("machine", {}), figures.get("postgresql", {})
-    facts = [f"{key}: {value}" for key, value in {**found, **shown}.items()]
-    return "\n".join(f"* {fact}" for fact in facts) or "* not known"
+    facts = {**figures.get("machine", {}), **figures.get("postgresql", {})}
+    return "Measured with " + ", ".join(f"{key} {value}" for key, value in facts.items()) + "."

@@ -16,9 +16,9 @@ A peer is one program with five commands, run in the peer's own environment:
     work URL CONCURRENCY MODE      {"ready": true}, waits for a line, works until it is killed; in mode `drain`
                                    {"done", "first", "last"} as it goes on, in mode `latency` {"n", "at"} per job
 
-Times are nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share. Jobs do nothing; they carry
-{"n": number, "note": 100 characters}, and take n as their mark. Each peer has the settings its documentation names
-for throughput; where these cost latency, `latency` runs it with those for latency, as `work` is told by its mode.
+Times are nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share. Jobs carry
+{"n": number, "note": text} (../workload.py), and take n as their mark. Each peer has the settings its documentation
+names for throughput; where these cost latency, it has those for latency in the mode `latency`.
 
 Always true: connections, preparation and imports are not timed. What a peer's time begins with is its first handler's
 start, and ends with its last one: its last acknowledgement is given to it.

@@ -19,6 +19,7 @@ from typing import Final
 
 from bench.peers.registry import Peer
 from bench.report import Say
+from bench.workload import NOTHING, Workload
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HOME: Final = ROOT / ".venv-peers"
@@ -39,12 +40,13 @@ class Installed:
     peer: Peer
     command: tuple[str, ...]
     version: str
+    workload: Workload = NOTHING
 
     @property
     def env(self) -> dict[str, str]:
         """The environment of its processes."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG"))}
-        return {**kept, "PEER_HOME": str(HOME / self.peer.name), "NODE_ENV": "production"}
+        return {**kept, **self.workload.env, "PEER_HOME": str(HOME / self.peer.name), "NODE_ENV": "production"}
 
 
 def install(peer: Peer, say: Say) -> Installed:

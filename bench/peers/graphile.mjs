@@ -1,6 +1,7 @@
 // graphile-worker: batches by its local queue and batched completion, as its page on performance says.
 
-import { NOTE, main, peer } from './shell.mjs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { NOTE, WAIT_MS, main, peer } from './shell.mjs'
 
 const { makeWorkerUtils, run, Logger } = peer('graphile-worker')
 const quiet = new Logger(() => () => {})
@@ -30,7 +31,7 @@ main({
       connectionString: url,
       logger: quiet,
       noHandleSignals: true,
-      taskList: { noop: async ({ n }) => { clock.seen(n) } },
+      taskList: { noop: async ({ n }) => { clock.seen(n); if (WAIT_MS) await sleep(WAIT_MS) } },
       preset: { worker: { concurrentJobs: concurrency, maxPoolSize: 10, ...(clock.latency ? {} : throughput) } }
     }
     if (clock.latency) {

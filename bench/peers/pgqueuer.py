@@ -1,5 +1,6 @@
 """pgqueuer, on asyncpg."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,7 +11,7 @@ from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver
 from pgqueuer.queries import Queries
 
-from bench.peers.shell import NOTE, Clock, Producer, main
+from bench.peers.shell import NOTE, WAIT_S, Clock, Producer, main
 
 
 class _Producer:
@@ -47,6 +48,8 @@ class Pgqueuer:
 
         async def noop(job: Any) -> None:
             clock.seen(json.loads(job.payload)["n"])
+            if WAIT_S:
+                await asyncio.sleep(WAIT_S)
 
         queuer.entrypoint("noop")(noop)
         if clock.latency:

@@ -4,7 +4,8 @@ import { createRequire } from 'node:module'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-export const NOTE = 'x'.repeat(100)
+export const NOTE = process.env.BENCH_NOTE // both are set by bench/workload.py
+export const WAIT_MS = Number(process.env.BENCH_WAIT_MS)
 const TELL_EVERY_MS = 50
 
 // A peer's packages are in its own folder, not beside this file.

@@ -5,6 +5,7 @@ It runs in the peers' own environments, so it imports nothing but the standard l
 
 import asyncio
 import json
+import os
 import random
 import sys
 import time
@@ -12,7 +13,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-NOTE = "x" * 100
+NOTE = os.environ.get("BENCH_NOTE", "")  # both are set by bench/workload.py
+WAIT_S = float(os.environ.get("BENCH_WAIT_MS", "0")) / 1000
 STEPS = 10
 LONG_STEPS, LONG_S = 999, 0.1  # longer than the bench kills processes
 MARKS = 1_000

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -25,7 +26,8 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "backlog": ("--backlog 3000,4000 --jobs 1000 --rounds 1 --processes 1", {"backlog-3000", "backlog-4000"}),
     "history": ("--rows 3000 --jobs 1000 --rounds 1 --processes 1", {"history"}),
     "lanes": ("--queues 1,5 --priorities 3 --jobs 1000 --rounds 1 --processes 1", {"lanes"}),
-    "scale": ("--workers 1,2 --jobs 1000 --rounds 1", set()),
+    "scale": ("--workers 1,2 --jobs 1000 --rounds 1", {"scale"}),
+    "mixed": ("--jobs 200 --singles 10 --rounds 1 --processes 1", set()),
     "blocked": ("--blocked 300 --claims 20 --rounds 1", None),
     "paused": ("--jobs 1000 --rounds 1 --seconds 0.1 --processes 1", {"paused"}),
     "idle": ("--seconds 2 --settle 1 --waiting 20 --processes 1", {"idle-queries", "idle-cpu", "idle-connections"}),
@@ -81,7 +83,8 @@ def test_every_bench_has_a_test() -> None:
 
 def test_the_suite_makes_the_page_of_what_it_measured(place: Path) -> None:
     page, readme = place / "page.md", place / "README.md"
-    readme.write_text(f"before\n{BEGIN}\nold figures\n{END}\nafter\n")
+    readme.write_text(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: old\n  old figures\n{END}\nafter\n")
+    page.write_text("# Benchmarks\n\n## drain\n\n| kept | **no** |\n\nkept\n\n## lab\n\nold figures\n")
     done = warm.run(
         [sys.executable, "-m", "bench", "all", "--small", "--only", "lab,shutdown,idle", "--peers", "none",
          "--out", str(page), "--readme", str(readme), "--figures", str(place / "figures.json")],
@@ -92,11 +95,14 @@ def test_the_suite_makes_the_page_of_what_it_measured(place: Path) -> None:
     assert "{{" not in text
     assert "| lab of 500 jobs, one sleeps 900 ms: median" in text
     assert "## shutdown" in text
+    assert "## drain\n\n| kept | **no** |\n\nkept\n\n## idle" in text, "what was not measured again stays"
+    assert re.search(r"\(#drain\) +\| +0 \| +1 \|", text)
+    assert "old figures" not in text
     found = json.loads((place / "figures.json").read_text())
     assert found["figures"].keys() == {"lab", "shutdown", "idle"}
     assert found["failed"] == {}
     short = readme.read_text()
-    assert short.startswith(f"before\n{BEGIN}\n* **idle**: ")
+    assert short.startswith(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: ")
     assert short.endswith(f" `python -m bench idle`\n{END}\nafter\n")
     assert short.count("python -m bench") == 1, "lab and shutdown are on the page alone"
     assert "old figures" not in short

@@ -1,0 +1,23 @@
+"""What the jobs of a bench carry, and how long their handlers wait. Processes get it by their environment."""
+
+import random
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The text in each payload, and the milliseconds for which each handler waits."""
+
+    note: str
+    wait_ms: float
+
+    @property
+    def env(self) -> dict[str, str]:
+        """The variables that peers/shell.py and peers/shell.mjs read."""
+        return {"BENCH_NOTE": self.note, "BENCH_WAIT_MS": str(self.wait_ms)}
+
+
+NOTHING: Final = Workload("x" * 100, 0)
+CALLS: Final = Workload(random.Random(0).randbytes(1_000).hex(), 5)
+"""Like calls of another service. The server cannot compress this text."""
