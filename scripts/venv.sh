@@ -28,9 +28,12 @@ installed() {
     return 1
 }
 
+# The system's own comes first: distributions optimize their builds, and version managers by default do not.
+candidates=${PYTHON:-/usr/bin/python3 python3.13 python3.12 python3.11 python3}
+
 # A name on the path proves nothing (version managers put failing shims there): run it.
 pick_python() {
-    for candidate in ${PYTHON:-python3.13 python3.12 python3.11 python3}; do
+    for candidate in $candidates; do
         if "$candidate" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
             echo "$candidate"
             return 0
@@ -40,7 +43,7 @@ pick_python() {
 }
 
 explain_missing() {
-    for candidate in ${PYTHON:-python3.13 python3.12 python3.11 python3}; do
+    for candidate in $candidates; do
         if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
             version=$("$candidate" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
             echo "$candidate (Python $version) has no venv/ensurepip module. On Debian or Ubuntu:" \
@@ -49,7 +52,7 @@ explain_missing() {
         fi
     done
     found=$(python3 --version 2>/dev/null || echo "nothing that runs")
-    echo "Python 3.11 or newer is needed; tried ${PYTHON:-python3.13 python3.12 python3.11 python3} (python3 is $found). On Debian 12 or newer:" \
+    echo "Python 3.11 or newer is needed; tried $candidates (python3 is $found). On Debian 12 or newer:" \
          "apt install python3 python3-venv; or name an interpreter: make PYTHON=/path/to/python3.12 ..." >&2
 }
 
