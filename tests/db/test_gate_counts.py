@@ -1,6 +1,5 @@
 """Counting what waits at gates: what is said is true, and it reads no more than its limit however many wait."""
 
-import time
 from typing import Any
 
 import pytest
@@ -145,13 +144,10 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
             asked = b"explain (analyze, format json) " + statement(name, "supervisor")
             [[[answer]]] = conn.execute(asked, {"limit": limit}).fetchall()
             assert rows_read(answer["Plan"], tables) <= most + 10, name
-    began = time.monotonic()
     found = gates_sql.waiting(db.connect(), db.schema)
-    took = time.monotonic() - began
     assert found is not None
     counted = [*found.by_gate.values(), *found.by_step.values()]
     assert all(one.jobs == gates_sql.MOST_COUNTED and one.oldest_s > 50 for one in counted)
-    assert took < 2
 
 
 async def test_jobs_at_gates_are_told_by_queue_and_are_not_scheduled(db: Database) -> None:

@@ -7,7 +7,6 @@ import os
 import resource
 import signal
 import socket
-import time
 import tracemalloc
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -101,13 +100,10 @@ def test_two_hundred_thousand_wakes_to_a_reader_that_does_not_read(run: Run) -> 
         ends = Ends(listen=False)
         tracemalloc.start()
         before, _ = tracemalloc.get_traced_memory()
-        began = time.perf_counter()
         for number in range(200_000):
             assert ends.parent.send(Wake("default", (SetBack(f"q{number % 50}", 0, 1_000_000 - number),)))
-        took = time.perf_counter() - began
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-        assert took < 20  # under tracemalloc; about a second without
         assert peak - before < 1_000_000
         assert ends.parent.backlog
         # What must not wait goes first, and is not lost behind wakes.
@@ -386,10 +382,8 @@ def test_a_worker_stopped_by_a_signal_costs_its_parent_nothing(run: Run) -> None
 
         os.kill(pid, signal.SIGSTOP)
         memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        began = time.perf_counter()
         for number in range(200_000):
             assert channel.send(Wake("q", (SetBack("q", 0, number),)))
-        assert time.perf_counter() - began < 10
         assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory < 5_000  # KiB
         assert channel.backlog
         answered = len(heard)

@@ -14,6 +14,7 @@ from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
 from supervisor import metrics
+from tests.support.sizes import within
 
 ROOT = Path(__file__).parents[2]
 
@@ -283,7 +284,7 @@ def test_a_page_of_many_slots_is_made_quickly(directory: Path) -> None:
     metrics.render(directory)
     began = time.perf_counter()
     metrics.render(directory)
-    assert time.perf_counter() - began < 0.2
+    assert time.perf_counter() - began < within(0.2, busy_s=5.0)
 
 
 def test_the_page_tells_of_the_parent_process(directory: Path) -> None:

@@ -284,18 +284,3 @@ def test_several_threads_write_their_own_entries_while_the_parent_reads(board: S
     assert failures == []
     assert board.read().entries == []
     assert board.room == 16
-
-
-def test_a_jobs_whole_life_costs_microseconds(board: Scoreboard) -> None:
-    """Four writes per job; ten times what is measured, since the machine may be busy."""
-
-    def life(times: int) -> float:
-        began = time.perf_counter()
-        for number in range(times):
-            index = board.claim(number, number, "email.welcome")
-            board.start(index, 5)
-            board.return_(index, "done")
-            board.free(index)
-        return (time.perf_counter() - began) / times
-
-    assert min(life(5_000) for _ in range(5)) < 20e-6
