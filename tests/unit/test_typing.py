@@ -85,7 +85,8 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
             errors.add(int(number))
     for long, short in (
         ("tuple[int, bool, fallback=supervisor.model.job_options.Enqueued]", "Enqueued"),
-        ("supervisor.model.handler.", ""),
+        ("supervisor.model.declared_handler.", ""),
+        ("supervisor.model.bound_handler.", ""),
     ):
         notes = [note.replace(long, short) for note in notes]
     expected = {number for number, line in enumerate(CODE.splitlines(), start=1) if line.endswith("# error")}

@@ -1,0 +1,153 @@
+"""The methods of a handler that add its jobs.
+
+    await send_welcome.at(in_=3600, unique_key="welcome:7").enqueue(conn, user_id=7)
+
+Always true: arguments and options are checked before any statement is sent. Options of `at` replace the handler's own.
+
+Elsewhere: the statements (client/enqueueing.py, the layer above, which installs itself here because it also serves
+producers without handlers).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Unpack,
+    cast,
+    overload,
+)
+
+from supervisor.errors import InvalidJob
+from supervisor.model.job_options import (
+    Enqueued,
+    that_belong,
+)
+from supervisor.model.new_job import (
+    Alike,
+    EnqueueOptions,
+    NewJob,
+    job_options,
+)
+from supervisor.model.payload import EMPTY, JsonText
+
+if TYPE_CHECKING:
+    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.declared_handler import Handler
+
+P = ParamSpec("P")
+
+
+class Enqueuer(Protocol):
+    """What client/enqueueing.py offers to handlers: send jobs that are already checked."""
+
+    def one(
+        self,
+        conn: UserConn | AsyncUserConn,
+        like: NewJob,
+        payload: JsonText,
+        on_conflict: str | None,
+        schema: str | None,
+    ) -> Enqueued | Coroutine[Any, Any, Enqueued]: ...
+
+    def many(
+        self, conn: UserConn | AsyncUserConn, jobs: Sequence[NewJob], on_conflict: str | None, schema: str | None
+    ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]: ...
+
+
+_enqueuer: Enqueuer | None = None
+
+
+def install_enqueuer(enqueuer: Enqueuer) -> None:
+    """Give handlers their `.enqueue`. Called once by client/enqueueing.py."""
+    global _enqueuer
+    _enqueuer = enqueuer
+
+
+class BoundHandler(Generic[P]):
+    """A handler with options chosen for the jobs enqueued through it; made by `at`."""
+
+    def __init__(self, owner: Handler[P], options: EnqueueOptions) -> None:
+        self._owner = owner
+        self._options = options
+        self._like: NewJob | None = None
+
+    def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
+        """Return this handler with further *options*, which replace earlier ones.
+
+        The result can be kept and used many times. Its options are checked only once.
+        """
+        return BoundHandler(self._owner, cast("EnqueueOptions", {**self._options, **options}))
+
+    @overload
+    def enqueue(self, conn: UserConn, /, *args: P.args, **kwargs: P.kwargs) -> Enqueued: ...
+    @overload
+    def enqueue(self, conn: AsyncUserConn, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, Enqueued]: ...
+    def enqueue(
+        self, conn: UserConn | AsyncUserConn, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
+        """Add one job with these arguments, in the transaction *conn* is in; await it on an async connection.
+
+        Raises:
+            InvalidJob: before any statement; the transaction can go on.
+            UniqueConflict: with on_conflict="raise"; the transaction can go on.
+        """
+        signature = self._owner.signature
+        payload = signature.encode(signature.given(args, kwargs))
+        if self._like is None:
+            self._like = self._job(EMPTY)  # the options are checked once
+        return _sender().one(conn, self._like, payload, self._options.get("on_conflict"), self._options.get("schema"))
+
+    @overload
+    def enqueue_many(self, conn: UserConn, payloads: Iterable[Mapping[str, object]], /) -> list[Enqueued]: ...
+    @overload
+    def enqueue_many(
+        self, conn: AsyncUserConn, payloads: Iterable[Mapping[str, object]], /
+    ) -> Coroutine[Any, Any, list[Enqueued]]: ...
+    def enqueue_many(
+        self, conn: UserConn | AsyncUserConn, payloads: Iterable[Mapping[str, object]], /
+    ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
+        """Add one job per mapping of arguments, all or none. The answers have the same order. Raises what `enqueue`
+        does."""
+        listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
+        texts = self._owner.signature.encode_many(listed) if listed else []
+        jobs: Sequence[NewJob] = Alike(self._job(texts[0]), texts) if listed else []
+        return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
+
+    def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
+        """Return the job that `enqueue` would send, for a bulk of several kinds."""
+        signature = self._owner.signature
+        return self._job(signature.encode(signature.given(args, kwargs)))
+
+    def from_payload(self, payload: Mapping[str, object]) -> NewJob:
+        """Return the same as `new_job`, from a mapping of arguments."""
+        return self._job(self._owner.signature.encode(_arguments(payload)))
+
+    def _job(self, payload: JsonText) -> NewJob:
+        """Return the job with *payload*, which was checked before."""
+        owner = self._owner
+        # The timeout is left out: the worker uses the one that the handler has when the job runs.
+        options: dict[str, Any] = {**owner.settled, "unique_key": owner.unique_key}
+        chosen = job_options(self._options)
+        if owner.more:
+            options.update(
+                that_belong(owner.more, chosen if owner.unique_key is None else {"unique_key": "", **chosen})
+            )
+        options.update(chosen)
+        return NewJob(owner.kind, payload, **options)
+
+
+def _arguments(payload: Mapping[str, object]) -> Mapping[str, object]:
+    if not isinstance(payload, Mapping):
+        raise InvalidJob("payload", f"must be a mapping of arguments, not {type(payload).__name__}")
+    return payload
+
+
+def _sender() -> Enqueuer:
+    if _enqueuer is None:
+        raise RuntimeError("import supervisor, not only supervisor.handler: the client is not loaded")
+    return _enqueuer

@@ -1,0 +1,266 @@
+"""A function with all that was declared about it: its checked options, its parameters and its cron entries.
+
+Always true: an option that cannot be used raises InvalidHandler at the declaration, not when a job runs.
+
+Elsewhere: the decorator and the registry (handler.py); adding jobs (bound_handler.py); parameters (signature.py).
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import timedelta
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    ParamSpec,
+)
+
+from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
+from supervisor.model.backoff import Backoff, BackoffFunction
+from supervisor.model.batch import signature_of
+from supervisor.model.bound_handler import BoundHandler
+from supervisor.model.cron import Cron, Entry, check_missed
+from supervisor.model.hooks import StartHook
+from supervisor.model.job import Job
+from supervisor.model.job_options import (
+    check_each,
+    check_int,
+    check_more,
+    check_seconds,
+    that_belong,
+)
+from supervisor.model.needs import Needs, name_parts
+from supervisor.model.new_job import (
+    MAX_PRIORITY,
+    MAX_TIMEOUT_S,
+    MAX_TRIES,
+    MIN_PRIORITY,
+    USUAL,
+    EnqueueOptions,
+)
+from supervisor.model.payload import JsonText, check_key, check_name, check_text
+from supervisor.model.retry_on import RetryOn, check_retry_on
+from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
+from supervisor.model.signature import Signature
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+
+P = ParamSpec("P")
+
+_MAX_KILL_AFTER_S: Final = 3600.0
+_USUAL_KILL_AFTER_S: Final = 5.0
+_MAX_ENTRIES: Final = 100
+_MAX_ENTRY_BYTES: Final = 16 * 1024  # of a payload, which is read each time the schedule is checked
+
+
+class Handler(BoundHandler[P]):
+    """A registered function; made by the `handler` decorator.
+
+    Attributes:
+        kind: Its name in stored jobs. Never change it without leaving the old one in *aliases*.
+        fn: The function.
+        is_async: Whether it is an `async def`; a plain one runs in a thread.
+        timeout: Seconds until a run is asked to stop; None for no limit.
+        kill_after: Seconds from then until its process is killed. If the handler does not set it, this is the default
+            of the service's setting.
+        own_kill_after: The same, but None if the handler does not set it.
+        backoff: A Backoff, a function of the attempt, or None for the service's own.
+        retry_on: Its waits by exception class; None in it means no further attempt.
+        model: The pydantic model of its payload.
+        module: Where it was declared.
+        entries: Its cron entries.
+        returns: How its return value is stored; None if it is not.
+        more: The keys and limits that it declares, as they are stored.
+        batch: How many jobs one call gets at most; None if each call is for one job.
+        needs: What its jobs need outside of the database.
+        rehearse: Whether a rehearsal may connect to other systems.
+    """
+
+    kind: str
+    fn: Callable[..., Any]
+    module: str
+    is_async: bool
+    aliases: tuple[str, ...]
+    queue: str
+    priority: int
+    max_attempts: int
+    max_crashes: int
+    timeout: float | None
+    kill_after: float
+    own_kill_after: float | None
+    backoff: Backoff | BackoffFunction | None
+    retry_on: RetryOn
+    unique_key: str | None
+    more: Mapping[str, Any]
+    signature: Signature
+    returns: Returns | None
+    entries: tuple[Entry, ...]
+    batch: int | None
+    needs: Needs
+    rehearse: bool
+
+    def __init__(
+        self,
+        kind: str,
+        fn: Callable[..., Any],
+        *,
+        queue: str,
+        priority: int,
+        max_attempts: int,
+        max_crashes: int,
+        timeout: timedelta | float | None,
+        kill_after: timedelta | float | None,
+        backoff: Backoff | BackoffFunction | None,
+        aliases: Iterable[str],
+        unique_key: str | None,
+        more: Mapping[str, Any],
+        cron: Sequence[Cron],
+        result_for: timedelta | float | None = None,
+        max_result_bytes: int = DEFAULT_MAX_BYTES,
+        retry_on: RetryOn | None = None,
+        batch: int | None = None,
+        needs: str | Iterable[str] | None = None,
+        rehearse: bool = False,
+    ) -> None:
+        super().__init__(self, EnqueueOptions())
+        self.fn = fn
+        self.module = fn.__module__
+        self.is_async = inspect.iscoroutinefunction(fn)
+        functools.update_wrapper(self, fn)
+        if isinstance(aliases, str):
+            raise InvalidHandler(kind, "aliases must be several names, as in aliases=('old.name',), not one text")
+        try:
+            self.kind = check_name("kind", kind)
+            self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
+            # Plain values, not those of USUAL: a handler's options count as set for its jobs, even the default ones.
+            self.queue = str(check_name("queue", queue))
+            self.priority = int(check_int("priority", priority, MIN_PRIORITY, MAX_PRIORITY))
+            self.max_attempts = int(check_int("max_attempts", max_attempts, 1, MAX_TRIES))
+            self.max_crashes = int(check_int("max_crashes", max_crashes, 0, MAX_TRIES))
+            self.timeout = None if timeout is None else check_seconds("timeout", timeout, MAX_TIMEOUT_S)
+            self.own_kill_after = (
+                None if kill_after is None else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, zero=True)
+            )
+            self.kill_after = _USUAL_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
+            self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
+            self.more = check_each(more)
+            # A key must come with its limits. Limits without a key are allowed, because a job may bring the key.
+            own = that_belong(self.more, {"unique_key": unique_key})
+            check_more(own, unique_key)
+        except InvalidJob as error:
+            raise InvalidHandler(str(kind), f"{error.field}: {error.reason}") from None
+        if backoff is not None and not isinstance(backoff, Backoff) and not callable(backoff):
+            raise InvalidHandler(kind, f"backoff must be a Backoff or a function, not {type(backoff).__name__}")
+        self.backoff = backoff
+        try:
+            self.retry_on = check_retry_on({} if retry_on is None else retry_on)
+        except ValueError as error:
+            raise InvalidHandler(kind, str(error)) from None
+        self.batch = batch
+        self.rehearse = rehearse
+        self.signature = signature_of(kind, fn, batch)
+        try:
+            self.needs = Needs(needs, self.signature.defaults)
+            if "fair_key" in self.more:
+                name_parts("fair_key", self.more["fair_key"], self.signature.defaults)
+        except InvalidJob as error:
+            raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
+        self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
+        self.entries = self._entries(cron, json.dumps(own))
+
+    def _entries(self, cron: Sequence[Cron], options: str) -> tuple[Entry, ...]:
+        """Return *cron* as it is stored. Names and payloads are checked against this handler."""
+        if len(cron) > _MAX_ENTRIES:
+            raise InvalidHandler(self.kind, f"cron: has {len(cron)} entries, the limit is {_MAX_ENTRIES}")
+        made: dict[str, Entry] = {}
+        for one in cron:
+            try:
+                if one.name is None and len(cron) > 1:
+                    raise InvalidSchedule("name", "each of several entries needs one: Cron(..., name=...)")
+                name = self.kind if one.name is None else f"{self.kind}:{check_name('name', one.name, 100)}"
+                if name in made:
+                    raise InvalidSchedule("name", f"two entries are called {one.name!r}")
+                payload = self.signature.encode(one.payload or {})
+                check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
+            except InvalidSchedule as error:
+                raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
+            except InvalidJob as error:
+                raise InvalidHandler(
+                    self.kind, f"cron entry {one.expression!r}: {error.field}: {error.reason}"
+                ) from None
+            made[name] = Entry(
+                name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
+                self.queue, self.priority, self.max_attempts, self.max_crashes, self.unique_key, options,
+            )  # fmt: skip
+        return tuple(made.values())
+
+    @property
+    def model(self) -> type[BaseModel]:
+        """The pydantic model of the payload: its fields are the parameters without the Job."""
+        return self.signature.model
+
+    @property
+    def settled(self) -> dict[str, str | int]:
+        """The handler's value for each name of USUAL."""
+        return {
+            "queue": self.queue,
+            "priority": self.priority,
+            "max_attempts": self.max_attempts,
+            "max_crashes": self.max_crashes,
+        }
+
+    @property
+    def declared(self) -> dict[str, Any]:
+        """The options for jobs that are added by the name of their kind, as enqueue_many takes them. Defaults are left
+        out."""
+        named = {name: value for name, value in self.settled.items() if value != USUAL[name]}
+        return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
+
+    @property
+    def place(self) -> str:
+        """Where it was declared, for messages."""
+        code = getattr(inspect.unwrap(self.fn), "__code__", None)
+        where = f" ({code.co_filename}:{code.co_firstlineno})" if code is not None else ""
+        return f"{self.module}.{self.fn.__qualname__}{where}"
+
+    def encode(self, /, *args: P.args, **kwargs: P.kwargs) -> JsonText:
+        """Return the payload of a call with these arguments as JSON text. InvalidJob names an argument that does not
+        fit."""
+        return self.signature.encode(self.signature.given(args, kwargs))
+
+    def bind(
+        self, payload_text: str | bytes, job: Job | None = None, made: Mapping[StartHook[Any], Any] | None = None
+    ) -> dict[str, Any]:
+        """Return the keyword arguments to call `fn` with; *made* has what start hooks have made. Raises PayloadInvalid
+        if they do not fit; it quotes no value."""
+        return self.signature.bind(payload_text, job, made)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call the function itself, without the queue. What start hooks make in a worker must be passed too."""
+        if self.signature.provided:
+            passed = inspect.signature(self.fn).bind_partial(*args, **kwargs).arguments
+            for name, hook in self.signature.provided.items():
+                if name not in passed:
+                    why = f"only a worker fills it, by the start hook {hook.name}"
+                    raise TypeError(f"{self.fn.__qualname__}() needs {name}=...: {why}")
+        return self.fn(*args, **kwargs)
+
+    def __repr__(self) -> str:
+        return f"<handler {self.kind!r} {self.place}>"
+
+
+def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: object, *, each: bool) -> Returns | None:
+    if result_for is None:
+        return None
+    try:
+        kept_s = check_seconds("result_for", result_for, MAX_KEPT_S)
+        most = check_int("max_result_bytes", max_bytes, 1, MOST_BYTES)
+    except InvalidJob as error:
+        raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
+    return Returns(kind, fn, kept_s=kept_s, max_bytes=most, each=each)
