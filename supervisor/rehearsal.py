@@ -31,6 +31,7 @@ ENDS: Final = {
     "done": "would be done",
     "waits": "would go on later: they wait, or have snoozed",
     "fails": "would fail again",
+    "lacks": "would wait, because what they need is away",
     "outside": "need a call outside of this database, which a rehearsal refuses",
     "killed": "killed their process",
     "stuck": "did not end in time",
@@ -102,7 +103,8 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
     for one in found:
-        key = one.end, (one.failure or one.why) if one.end not in GOOD else ""
+        failure = None if one.end == "lacks" else one.failure  # such a run leaves the job's earlier failure in place
+        key = one.end, (failure or one.why) if one.end not in GOOD else ""
         counts[key] += 1
         examples.setdefault(key, one)
     order = list(ENDS)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 MOST_REHEARSED = 10_000
-_STYLES = {"done": "green", "waits": "green", "gone": "dim", "outside": "yellow"}
+_STYLES = {"done": "green", "waits": "green", "gone": "dim", "lacks": "yellow", "outside": "yellow"}
 
 
 def read_share(text: str) -> float:

@@ -8,12 +8,13 @@ process ends, no more jobs are retried.
 
 Always true: no round begins before each job of the last one has ended its first run, or waits for something.
 
-Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/canary.py, dashboard/canaries.py).
+Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/trial.py, dashboard/trials.py).
 """
 
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 LOOK_EVERY_S: Final = 0.5
 _MOST_FAILED: Final = 0.1
 _GROWTH: Final = 2
+_STILL_S: Final = 10.0
 
 
 class Canary:
@@ -44,19 +46,31 @@ class Canary:
         self._waiting = list(ids)
         self._size = max(1, math.ceil(len(ids) * share))
         self._round: list[int] = []
+        self._earlier: list[int] = []
+        self._moved_at = time.monotonic()
         self._before = (0, 0)  # good and failed of the earlier rounds
 
     def go_on(self, schema: str) -> Steps[None]:
         """Look what has become of the jobs, and retry the next ones if it is time."""
         if self._round:
             good, failed = yield from commands.retried(schema, self._round)
+            if sum(self._before) + good + failed != self.good + self.failed:
+                self._moved_at = time.monotonic()
             self.good, self.failed = self._before[0] + good, self._before[1] + failed
             if failed > _MOST_FAILED * len(self._round):
                 self.state = "stopped"
                 return
             if good + failed < len(self._round):
                 return
+            # Jobs that had only begun to wait may have failed since.
+            _, earlier = yield from commands.retried(schema, self._earlier)
+            self.failed = max(earlier, self._before[1]) + failed
+            self.good = self.retried - self.failed
+            if self.failed > _MOST_FAILED * self.retried:
+                self.state = "stopped"
+                return
             self._before = self.good, self.failed
+            self._earlier += self._round
             self._round = []
             self._size *= _GROWTH
         if not self._waiting:
@@ -80,4 +94,9 @@ class Canary:
             said += f", {self.left:,} left alone"
         if self.state == "stopped":
             said += f". Stopped: {self.total - self.retried - self.left:,} jobs stay dead"
+        elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
+            said += (
+                f". No run has ended for {_STILL_S:g} s: if these jobs are not that long, `supervisor status` shows"
+                " whether a provider is away, a queue is paused or workers are missing"
+            )
         return said

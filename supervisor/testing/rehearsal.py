@@ -74,7 +74,7 @@ def _end(ran: Ran, *, may_call: bool) -> str:
         return "waits"
     if not may_call and (outside_calls or speaks_of_refusal(ran.error or "")):
         return "outside"
-    return "waits" if ran.event == "unavailable" else "fails"
+    return "lacks" if ran.event == "unavailable" else "fails"
 
 
 def main() -> None:

@@ -45,7 +45,7 @@ def run(db: Database, jobs: Jobs) -> dict[int, Rehearsed]:
 
 
 def test_a_rehearsal_changes_no_table_whatever_handlers_do(db: Database) -> None:
-    kinds = ("r.dies", "r.connects", "r.commits", "r.allowed", "r.hangs", "r.unknown", "r.sync")
+    kinds = ("r.dies", "r.connects", "r.commits", "r.allowed", "r.hangs", "r.unknown", "r.lacks", "r.sync")
     jobs = [dead(db, kind, '{"n": 1}' if kind in ("r.sync", "r.connects") else "{}", order="k") for kind in kinds]
     jobs.append((10**9, "r.sync"))
     before = checksums(db)
@@ -54,7 +54,7 @@ def test_a_rehearsal_changes_no_table_whatever_handlers_do(db: Database) -> None
     ends = {one.kind: one.end for one in list(found.values())[:-1]}
     assert ends == {
         "r.dies": "killed", "r.connects": "outside", "r.commits": ends["r.commits"], "r.allowed": "done",
-        "r.hangs": "stuck", "r.unknown": "fails", "r.sync": "done",
+        "r.hangs": "stuck", "r.unknown": "fails", "r.lacks": "lacks", "r.sync": "done",
     }  # fmt: skip
     assert ends["r.commits"] in ("fails", "refused")
     assert found[10**9].end == "gone"

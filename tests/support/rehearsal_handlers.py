@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg
 
-from supervisor import Cancel, Job, Retry, handler
+from supervisor import Cancel, Job, Retry, Unavailable, handler
 
 
 def judge(n: int) -> None:
@@ -80,3 +80,8 @@ def hangs(job: Job) -> None:
     with job.transaction() as conn:
         conn.execute("insert into writes (n) values (4)")
         time.sleep(60)
+
+
+@handler("r.lacks")
+def lacks() -> None:
+    raise Unavailable("bank")
