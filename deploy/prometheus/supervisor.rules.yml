@@ -171,6 +171,14 @@ groups:
           summary: '{{ $value | humanizePercentage }} of the runs of {{ $labels.kind }} fail.'
           description: 'The jobs are retried until their attempts are used up. Probably a system that they need is down.'
           runbook: docs/operations.md#supervisorjobsfailing
+      - alert: SupervisorNewFailure
+        expr: max by (job) (supervisor_failures{seen="new"}) > 0
+        labels:
+          severity: info
+        annotations:
+          summary: 'New kinds of failure in the last hour: {{ $value }}.'
+          description: 'Jobs fail with an error that no kept job had before, perhaps since a release. `supervisor jobs failures` lists each failure with its first time.'
+          runbook: docs/operations.md#supervisornewfailure
       - alert: SupervisorUnknownKinds
         expr: sum by (job) (increase(supervisor_unknown_kinds_total[15m])) > 0
         for: 15m

@@ -366,6 +366,27 @@ tests:
       - eval_time: 45m
         alertname: SupervisorJobsFailing
         exp_alerts: []
+  - name: SupervisorNewFailure fires once for all services, and is silent for known failures
+    interval: 1m
+    input_series:
+      - series: 'supervisor_failures{job="s",instance="a",seen="new"}'
+        values: '0x10 2x20'
+      - series: 'supervisor_failures{job="s",instance="b",seen="new"}'
+        values: '0x10 2x20'
+      - series: 'supervisor_failures{job="s",instance="a",seen="recent"}'
+        values: '5x30'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: SupervisorNewFailure
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: SupervisorNewFailure
+        exp_alerts:
+          - exp_labels: {job: s, severity: info}
+            exp_annotations:
+              summary: 'New kinds of failure in the last hour: 2.'
+              description: 'Jobs fail with an error that no kept job had before, perhaps since a release. `supervisor jobs failures` lists each failure with its first time.'
+              runbook: 'docs/operations.md#supervisornewfailure'
   - name: SupervisorUnknownKinds fires
     interval: 1m
     input_series:
