@@ -107,6 +107,7 @@ def show(
     from supervisor.cli.service import connection, load
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
+    from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import operator as operator_sql
     from supervisor.story import steps_of
 
@@ -119,8 +120,10 @@ def show(
         )
         living = row is not None and row["status"] in ("queued", "running")
         will_run = forecast_sql.forecast_of(conn, settings.schema_, job_id) if living else None
+        need = needs_sql.of_job(conn, settings.schema_, job_id) if living else None
     if row is None:
         raise no_such_job(job_id, settings.schema_)
+    row["need"] = need
     if decrypt:
         _decrypt(row, steps)
     if as_json:
@@ -215,6 +218,8 @@ def _show(
     grid.add_row("crashes", crashes + (", suspect: runs alone next" if row["suspect"] else ""))
     if gate is not None and gate.words:
         grid.add_row("waits for", output.cell(gate.words + (f"; {gate.whom}" if gate.whom else "")))
+    if row["need"] is not None:
+        grid.add_row("waits for", output.cell(f"{row['need']}, which it needs: supervisor needs list"))
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
@@ -224,7 +229,7 @@ def _show(
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
     if gate is not None and gate.children:
         grid.add_row("before jobs", ", ".join(map(str, gate.children)))
-    for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
+    for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "fair_key", "fair_weight", "locked_by"):
         if row[name]:
             grid.add_row(name.replace("_", " "), output.cell(row[name]))
     if row["timeout_s"] is not None:

@@ -180,3 +180,21 @@ def test_async_callers(db: Database) -> None:
             return await close_need(conn, "mail") and (await needs(conn))[0].name == "mail"
 
     assert asyncio.run(ask())
+
+
+def test_jobs_are_held_together_exactly_as_one_by_one(db: Database) -> None:
+    holder = Holder(db)
+    enqueue(holder.conn, 50)
+    single, stale, cancelled, *others = holder.claim(limit=50).jobs
+    cancel_jobs(db.connect(), [cancelled.id])
+    answer = holder.settle([stale._replace(token=stale.token + 1), cancelled, *others], "held", reason="mail")
+    assert answer == {cancelled.id: ("cancelled", None)} | {job.id: ("queued", None) for job in others}
+    assert db.value("select count(*) from supervisor.gate_note") == 1
+    db.execute(
+        "select supervisor.move(j, 'held', null, 'mail', null, 1, 1, 1, null) from supervisor.job j where id = %s",
+        [single.id],
+    )
+    assert db.rows(
+        "select count(*) from supervisor.job j join supervisor.need_job w on w.job_id = j.id"
+        " group by (to_jsonb(j) || to_jsonb(w)) - '{id,job_id,created_at,since,payload}'::text[]"
+    ) == [(48,)]

@@ -7,7 +7,7 @@ import pytest
 from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
-from tests.support.queue import Holder, enqueue
+from tests.support.queue import Holder
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
 def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
     assert cli("needs", "list").out == "no job lacks anything\n"
     worker = Holder(db)
-    enqueue(worker.conn)
+    job_id = db.value("select id from supervisor.enqueue('mail', fair_key => 'tenant:7')")
     worker.settle(worker.claim().jobs, "unavailable", reason="stripe", error="no answer", delay_s=600.0)
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     [found] = cli("needs", "list", "--json").document["needs"]
@@ -29,6 +29,9 @@ def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
     assert "stripe is away for" in cli("status").out
     assert cli("status", "--json").document["needs"][0]["waiting"] == 1
     assert "waits for need" in cli("jobs", "list").out
+    shown = cli("jobs", "show", str(job_id)).out
+    assert "stripe, which it needs" in shown
+    assert "tenant:7" in shown
     assert cli("needs", "open", "stripe", "--json").document == {"need": "stripe", "state": "open", "changed": True}
 
     assert cli("needs", "close", "mail", "--for", "2h", "--by", "ann").out == "mail is closed for 2h\n"

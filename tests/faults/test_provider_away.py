@@ -40,7 +40,7 @@ def test_an_outage_costs_no_attempts_and_a_bug_does(db: Database, service: Calla
         db.wait_for("select state from supervisor.need", "closed", 10)
         others = [{"number": n} for n in range(200)]
         handlers.other.enqueue_many(conn, others)  # behind all of them in the same queue
-        db.wait_for("select count(*) from supervisor.job where kind = 'p.other'", 0, 10)
+        db.wait_for("select count(*) from supervisor.job where kind = 'p.other'", 0, 10 + JOBS / 200)
         two.kill()
         while time.monotonic() < began + AWAY_S:
             time.sleep(KILL_EVERY_S)

@@ -10,13 +10,13 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from supervisor.adapters.psycopg import Async, Sync
-from supervisor.db.fetch import value
+from supervisor.db.fetch import rows_sync, value
 from supervisor.db.queries.worker import numbers
 from supervisor.db.steps import array, ask, moment
 from supervisor.runtime.formatting import count, length
 
 if TYPE_CHECKING:
-    from psycopg import AsyncConnection
+    from psycopg import AsyncConnection, Connection
 
     from supervisor.adapters.protocols import AsyncConn, SyncConn
     from supervisor.adapters.steps import Steps
@@ -62,6 +62,11 @@ async def works(conn: AsyncConnection, schema: str, ages_s: Mapping[str, float])
     """Report the needs that work, each with the age of the latest successful run. Return those that were noted."""
     names = array(ages_s)
     return list(await value(conn, schema, "need_works", names=names, ages_s=numbers(ages_s.values())))
+
+
+def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
+    """The name of the need that a job waits for, or None."""
+    return next((name for (name,) in rows_sync(conn, schema, "need_of_job", id=job_id)), None)
 
 
 def listed(schema: str) -> Steps[list[Need]]:

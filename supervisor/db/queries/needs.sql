@@ -8,6 +8,10 @@ select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.
   from {schema}.needs() n
 
 
+-- need_of_job: the name of the need that a job waits for; no row if there is none.
+select w.need from {schema}.need_job w where w.job_id = %(id)s and w.waits
+
+
 -- close_need: hold the jobs that need something. See functions/049_needs.sql.
 select {schema}.close_need(%(name)s, make_interval(secs => %(for_s)s::float8), coalesce(%(by)s::text, session_user))
 

@@ -205,6 +205,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "turn_places": _WORKER,
     "give_turn": (),
     "lacks_alone": _WORKER,
+    "hold_jobs": _WORKER,
     "wait_for_need": _WORKER,
     "admit_needing": _WORKER,
     "pass_need": _WORKER,

@@ -36,7 +36,7 @@ declare
 begin
     insert into {schema}.need_job as w (job_id, need, waits, since, tries, began_at, not_before)
     values (p_job.id, p_need, true, v_now, p_tried::integer, case when p_tried then p_job.started_at end,
-            v_now + make_interval(secs => least(greatest(p_after_s, 0), 86400)))
+            case when p_after_s > 0 then v_now + make_interval(secs => least(p_after_s, 86400)) end)
         on conflict (job_id) do update
        set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
@@ -45,6 +45,45 @@ begin
     -- While others wait, supervisors look often anyway.
     if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_job.id) then
         perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
+    end if;
+end
+$fn$;
+
+-- hold_jobs: do what move does at the event 'held', for many jobs at once. Internal; called by settle.
+--
+-- When a need closes, its whole backlog passes through here, and the jobs behind it in the lane wait for that. Jobs with
+-- gates, a time to start by, a cancellation or an earlier wait for a need are left to move.
+-- Params   as in settle.
+-- Returns  the jobs that wait now.
+-- Locks    all jobs of the call, as settle does and in its order.
+create or replace function {schema}.hold_jobs(p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_needs text[])
+returns setof bigint
+language plpgsql as $fn$
+declare
+    v_now timestamptz := clock_timestamp();
+begin
+    perform from {schema}.job j where j.id = any (p_ids) and j.lease = p_session order by j.id for update;
+    return query
+    with held as (
+        update {schema}.job j
+           set lease = null, started_at = null, attempts = j.attempts - 1, run_at = {schema}.parked_at(),
+               suspect = j.priority > {suspects} / 2
+         where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)]
+           and p_events[array_position(p_ids, j.id)] = 'held'
+           and j.gated is not true and j.start_by is null and j.cancel_at is null
+           and not exists (select from {schema}.need_job w where w.job_id = j.id offset 0)
+        returning j.id, p_needs[array_position(p_ids, j.id)] as need),
+    waiting as (
+        insert into {schema}.need_job (job_id, need, waits, since, tries) select h.id, h.need, true, v_now, 0 from held h),
+    noted as (
+        insert into {schema}.gate_note (gate, key) select distinct {need_gate}, h.need from held h)
+    select h.id from held h;
+    -- While others wait, supervisors look often anyway.
+    if found and exists (
+        select from unnest(p_events, p_needs) as m (event, need)
+         where m.event = 'held' and not exists (
+               select from {schema}.need_job w where w.need = m.need collate "C" and w.waits and w.job_id <> all (p_ids) offset 0)) then
+        perform {schema}.tell_gates(date_trunc('second', v_now));
     end if;
 end
 $fn$;

@@ -63,7 +63,7 @@ $fn$;
 --
 -- Only this function decides the new state after a run that did not succeed. Workers and the parents of dead workers
 -- call it by settle, and the sweep calls it too. It follows the table TRANSITIONS in supervisor/testing/transitions.py;
--- a test compares the two.
+-- a test compares the two. hold_jobs (049_needs.sql) is a faster form of one event.
 --
 -- Params   p_job: the row. The caller has locked it and has checked that it may change it.
 --          p_event: failed, dead, snoozed, waiting (in a step), released, interrupted, crashed, suspect, unknown, expired,
@@ -213,13 +213,19 @@ declare
     v_lane smallint;
     v_place timestamptz;
     v_back jsonb := '[]';
+    v_held bigint[] := '{}';
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'settle needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
+    if 'held' = any (p_events) then
+        v_held := array(select {schema}.hold_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
+        return query select unnest(v_held), 'queued', null::float8;
+    end if;
     for r in
         select * from unnest(p_ids, p_claims, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, claims, event, error, reason, delay_s, base_s, cap_s)
+         where m.id <> all (v_held)
          order by m.id
     loop
         select j.* into v_job from {schema}.job j
