@@ -15,6 +15,7 @@ help: ## Show this list
 	@echo "make test    run the tests on real PostgreSQL servers (15 from the system; 16 and 18 are brought along)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
+	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make chaos   half an hour of faults under load, and the verdict; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
@@ -48,6 +49,14 @@ check:
 lowest:
 	@sh scripts/venv.sh dev
 	@sh scripts/lowest.sh
+
+.PHONY: debezium debezium-download
+debezium: debezium-download
+	@.venv/bin/python -m pytest tests/debezium/test_engine.py $(ARGS)
+
+debezium-download:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.debezium.engine
 
 chaos:
 	@sh scripts/venv.sh dev

@@ -15,6 +15,7 @@ from typing import Annotated
 import typer
 from typer.exceptions import TyperException
 
+from supervisor.cli import debezium as debezium_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
@@ -94,10 +95,12 @@ for _name, _kind in _job_commands.items():
     jobs.command(_name)(command(_kind))
 app.add_typer(jobs)
 outbox = typer.Typer(
-    name="outbox", no_args_is_help=True, help="List the events of the outbox; replay or drop parked ones."
+    name="outbox", no_args_is_help=True, help="List the events of the outbox; replay or drop parked ones; use Debezium."
 )
 outbox.command("list")(outbox_commands.list_)
 for _command in (outbox_commands.status, outbox_commands.replay, outbox_commands.drop):
+    outbox.command()(_command)
+for _command in (debezium_commands.debezium, debezium_commands.switch):
     outbox.command()(_command)
 app.add_typer(outbox)
 schedules = typer.Typer(

@@ -20,26 +20,30 @@ _BATCH = 500
 
 
 def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Show how many events are pending and parked, and which relays run."""
-    from supervisor.cli import output
+    """Show how many events are pending and parked, and which relays run, or how Debezium does."""
+    from supervisor.cli import debezium, output
     from supervisor.cli.service import connection, load
+    from supervisor.db.queries import debezium as debezium_sql
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn, refusals(settings.schema_):
         state, relays = outbox_sql.state(conn, settings.schema_), outbox_sql.relays(conn, settings.schema_)
+        connector = debezium_sql.state(conn, settings.schema_)
     if as_json:
-        output.print_json({**state._asdict(), "relays": relays})
+        output.print_json({**state._asdict(), "relays": relays, **debezium.document(connector)})
         return
     out = output.console()
+    if connector:
+        out.print(output.cell(debezium.summary(connector)), soft_wrap=True)
     lag = f", the oldest for {output.length(state.oldest_s)}" if state.pending else ""
     out.print(f"{output.count(state.pending)} pending{lag}; {output.count(state.retrying)} of them refused before")
     style = "bold red" if state.parked else ""
     out.print(
         f"{output.count(state.parked)} parked; {output.count(state.inbox_parked)} parked by consumers", style=style
     )
-    if state.unled:
+    if state.unled and not (connector and connector.used):
         out.print(
             f"{state.unled} of the outbox's 64 parts have no relay", style="bold red" if state.pending else "yellow"
         )

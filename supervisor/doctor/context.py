@@ -32,7 +32,7 @@ class Limits:
         dead_rows, dead_share: A table with this many dead rows, and this share of them, is reported if it has not been
             vacuumed for vacuum_s.
         bloat_bytes, bloat_share: An index with more unneeded space is reported.
-        slot_bytes: An unused replication slot that keeps more write-ahead log is reported.
+        slot_bytes: An unused or logical replication slot that keeps more write-ahead log is reported.
         skew_s: A larger difference between the clocks of this host and the server is reported.
         notices: A notification queue that is filled to this share is reported.
         ids: A sequence that has used more than this share of its numbers is reported.

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from supervisor.db.connections.link import DatabaseError, answered, first_line
 from supervisor.db.queries.doctor import Asker
 from supervisor.db.queries.worker import Connection
-from supervisor.doctor.checks import gates, jobs, local, outbox, path, schedules, server, tables, vacuum
+from supervisor.doctor.checks import gates, jobs, local, outbox, path, replication, schedules, server, tables, vacuum
 from supervisor.doctor.context import CGROUP, Context, Limits
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
 from supervisor.runtime.formatting import clean
@@ -54,7 +54,8 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("connections", Needs.SERVER, server.connections),
     Check("notifications", Needs.SERVER, server.notifications),
     Check("wraparound", Needs.SERVER, server.wraparound),
-    Check("slots", Needs.SERVER, server.slots),
+    Check("slots", Needs.SERVER, replication.slots),
+    Check("publications", Needs.SERVER, replication.publications),
     Check("horizon", Needs.SERVER, vacuum.horizon),
     Check("autovacuum", Needs.SERVER, vacuum.autovacuum),
     Check("options", Needs.SCHEMA, tables.options),
@@ -70,6 +71,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("gates", Needs.SCHEMA, gates.odd),
     Check("schedules", Needs.SCHEMA, schedules.schedules),
     Check("outbox", Needs.SCHEMA, outbox.outbox),
+    Check("debezium", Needs.SCHEMA, replication.debezium),
 )
 
 

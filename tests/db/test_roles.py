@@ -22,7 +22,7 @@ from tests.support.service import ROOT
 
 TABLE_RIGHTS: Final = ("select", "insert", "update", "delete", "truncate")
 DAY: Final = re.compile(r"(history|outbox_sent)_\d{8}")
-TRIGGERS: Final = ("job_enqueued", "outbox_added", "set_part")
+TRIGGERS: Final = ("job_enqueued", "outbox_added", "set_part", "to_log")
 """Functions that nobody can call."""
 
 

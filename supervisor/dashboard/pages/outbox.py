@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.queries import debezium as debezium_sql
 from supervisor.db.queries import outbox as outbox_sql
 
 PARTS: Final = 64
@@ -21,8 +22,10 @@ async def page(answers: SharedAnswers) -> Page:
 
 async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     state = await answers.pool.look(outbox_sql.state)
+    connector = await answers.pool.look(debezium_sql.state)
     return {
         **state._asdict(),
+        "connector": connector and connector._asdict(),
         "parts_in_all": PARTS,
         "relay_list": await answers.pool.look(outbox_sql.relays),
         "parked_events": await answers.pool.look(outbox_sql.events, "parked", limit=MOST_SHOWN),

@@ -24,6 +24,7 @@ from psycopg.rows import tuple_row
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
 from supervisor.db.connections.listener import listen, unlisten
 from supervisor.db.queries import health as health_sql
+from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
 from supervisor.db.schema.migrate import Installed
@@ -191,6 +192,15 @@ class Asker:
         """The state of the outbox."""
         [row] = await self._rows("outbox_state", most=MOST_PER_PART)
         return OutboxState(*row)
+
+    async def debezium(self) -> DebeziumState | None:
+        """The state of the connector. None if nothing is set up for Debezium."""
+        rows = await self._rows("debezium_state")
+        return DebeziumState(*rows[0]) if rows else None
+
+    async def unidentified(self) -> list[tuple[str, str, bool]]:
+        """Published tables without a replica identity: the name, the publications, whether it has a primary key."""
+        return await self._rows("doctor_unidentified")
 
     async def schedules(self) -> list[Schedule]:
         """Every cron entry."""

@@ -270,3 +270,22 @@ select pg_catalog.current_setting('server_version_num')::integer,
        pg_catalog.inet_client_addr() is not null and pg_catalog.host(pg_catalog.inet_client_addr()) not in ('127.0.0.1', '::1')
   from pg_catalog.pg_roles r
  where r.rolname = current_user
+
+
+-- doctor_unidentified: find tables without a replica identity whose updates or deletes are published.
+--
+-- Returns  per table: its name, those publications, and whether it has a primary key.
+with nameless as materialized (
+    select c.oid, c.relname, exists (select from pg_catalog.pg_index i where i.indrelid = c.oid and i.indisprimary) as keyed
+      from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+     where n.nspname = {schema_literal} and c.relkind = 'r' and c.relreplident <> 'f'
+       and not exists (
+           select from pg_catalog.pg_index i
+            where i.indrelid = c.oid and case c.relreplident when 'd' then i.indisprimary else i.indisreplident end))
+select c.relname::text, string_agg(distinct p.pubname::text, ', '), c.keyed
+  from nameless c
+  join pg_catalog.pg_class root on root.oid = coalesce(pg_partition_root(c.oid), c.oid)
+  join pg_catalog.pg_publication_tables t on t.schemaname = {schema_literal} and t.tablename in (c.relname, root.relname)
+  join pg_catalog.pg_publication p on p.pubname = t.pubname and (p.pubupdate or p.pubdelete)
+ group by c.relname, c.keyed
+ order by c.relname

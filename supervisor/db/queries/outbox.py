@@ -28,7 +28,8 @@ class OutboxState(NamedTuple):
 
     Attributes:
         pending: Events that are not published yet. At most MOST_PER_PART are counted per part.
-        oldest_s: The age of the oldest pending event in seconds. None if there is none.
+        oldest_s: The age of the oldest pending event in seconds. None if there is none. If Debezium sends the
+            events, it is at least the age of the last heartbeat that Debezium has confirmed.
         retrying: Pending events that a broker has refused at least once.
         unled: Parts that no running relay leads.
         down: Relays that cannot reach their broker.

@@ -5,6 +5,7 @@
 --          none. retrying: how many of the counted events were refused at least once. parked, parked_oldest_s: the same
 --          for parked events. unled: parts that no running relay leads. relays: how many relays run. down: how many of
 --          them cannot reach their broker. inbox_parked: parked events of the inbox.
+--          If Debezium sends the events, oldest_s is at least the age of the last heartbeat that it has confirmed.
 -- Index    outbox_pkey, for each part from its `low` on.
 with pending as materialized (
     select p.part, o.created_at, o.attempts
@@ -13,7 +14,10 @@ with pending as materialized (
            select o.created_at, o.attempts from {schema}.outbox o
             where o.part = p.part and o.id >= p.low order by o.part, o.id limit %(most)s) o)
 select (select count(*) from pending),
-       (select extract(epoch from clock_timestamp() - min(created_at))::float8 from pending),
+       extract(epoch from clock_timestamp() - least(
+           (select min(created_at) from pending),
+           (select min(c.confirmed_at) from {schema}.outbox_connector c
+             where exists (select from {schema}.debezium_mode()))))::float8,
        (select count(*) from pending where attempts > 0),
        (select count(*) from (select 1 from {schema}.outbox_parked limit 10000) x),
        (select extract(epoch from clock_timestamp() - min(parked_at))::float8 from {schema}.outbox_parked),

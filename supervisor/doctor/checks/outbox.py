@@ -14,8 +14,10 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     """
     state, limits = await context.db.outbox(), context.limits
     found = []
+    connector = await context.db.debezium()
+    by_debezium = connector is not None and connector.used  # then the check debezium explains waiting events
     late = state.oldest_s or 0.0
-    if state.pending and not state.relays:
+    if state.pending and not state.relays and not by_debezium:
         found.append(
             problem(
                 f"{count(state.pending)} events wait to be published, the oldest for {length(late)}, and no relay runs",
@@ -30,7 +32,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
                 "see their errors: `supervisor outbox status`",
             )
         )
-    elif state.unled and state.pending:
+    elif state.unled and state.pending and not by_debezium:
         found.append(
             warning(
                 f"{state.unled} of the outbox's 64 parts have no relay at this moment",
@@ -38,7 +40,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
                 "`supervisor outbox status`",
             )
         )
-    elif late > limits.waited_s and not state.parked:
+    elif state.pending and late > limits.waited_s and not state.parked:
         found.append(
             warning(
                 f"{count(state.pending)} events wait to be published, the oldest for {length(late)}",

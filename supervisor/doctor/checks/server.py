@@ -2,11 +2,10 @@
 
 from collections.abc import Iterable
 
-from supervisor.db.queries.doctor import ServerFacts, identifier, literal
-from supervisor.db.queries.health import Slot
+from supervisor.db.queries.doctor import ServerFacts, identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import count, length, size
+from supervisor.runtime.formatting import count, length
 
 OLDEST, NEWEST = 15, 18
 PARENT_CONNECTIONS = 7
@@ -238,25 +237,3 @@ async def clock(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok(f"the clocks of this host and of the database agree {within}")]
-
-
-async def slots(context: Context) -> Iterable[Verdict]:
-    """Finds replication slots that keep much write-ahead log, which can fill the disk."""
-    found = [_slot(slot) for slot in (await context.health()).slots if _too_much(slot, context.limits.slot_bytes)]
-    return found or [ok("no replication slot keeps much write-ahead log")]
-
-
-def _too_much(slot: Slot, limit: int) -> bool:
-    return slot.wal_status in ("lost", "unreserved") or (not slot.active and (slot.retained_bytes or 0) > limit)
-
-
-def _slot(slot: Slot) -> Verdict:
-    kept = "an unknown amount" if slot.retained_bytes is None else size(slot.retained_bytes)
-    state = "in use" if slot.active else "not in use"
-    return warning(
-        f"replication slot {slot.name} ({slot.type}) is {state} and keeps {kept} of write-ahead log"
-        + (f"; its log is {slot.wal_status}" if slot.wal_status in ("lost", "unreserved") else "")
-        + ": if the disk is full, no job can be stored",
-        "start the client that reads the slot, or drop the slot: "
-        f"`select pg_drop_replication_slot({literal(slot.name)})`",
-    )

@@ -40,14 +40,19 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
     v_problem text := {schema}.event_problem(publish.topic, publish.payload, publish.key, publish.headers);
+    v_event   uuid := coalesce(publish.event_id, gen_random_uuid());
 begin
     if v_problem is not null then
         raise exception 'event refused: %', v_problem using errcode = '22023';
     end if;
     return query
     insert into {schema}.outbox as o (topic, payload, key, headers, event_id)
-    values (publish.topic, publish.payload, publish.key, publish.headers, coalesce(publish.event_id, gen_random_uuid()))
+    values (publish.topic, publish.payload, publish.key, publish.headers, v_event)
     returning o.id, o.event_id;
+    if not found then
+        -- The event went to the log instead (105_debezium.sql).
+        return query select currval(pg_get_serial_sequence('{schema}.outbox', 'id')), v_event;
+    end if;
 end
 $fn$;
 

@@ -19,6 +19,7 @@
 -- Returns  one row per event, or one row with a null id if there is none. snapshot: the one of this read, in every row.
 --          late: whether the event lies at or below its part's position. wait_s: seconds until it may be tried again.
 --          If p_most_late events are late, no others are returned, because the late ones must be published first.
+--          Nor are others returned while Debezium has earlier events to deliver (105_debezium.sql).
 -- Index    outbox_pkey per part, outbox_xid per finished transaction.
 create or replace function {schema}.read_outbox(
     p_parts smallint[], p_pos bigint[], p_each integer, p_limit integer, p_open xid8[], p_since xid8, p_most_late integer
@@ -60,7 +61,9 @@ begin
          cross join lateral (
                select o.* from {schema}.outbox o where o.part = led.part and o.id > led.pos
                 order by o.part, o.id limit p_each) o
-         limit case when (select count(*) from late) < p_most_late then p_limit else 0 end),
+         limit case when (select count(*) from late) < p_most_late
+                     and not exists (select from {schema}.outbox_handover h where h.slot > '')
+                    then p_limit else 0 end),
     found as (
         select true as late, l.* from late l union all select false, f.* from fresh f)
     select look.seen::text, f.late, f.id, f.part, f.topic, f.key, f.event_id::text, f.payload::text,
@@ -90,6 +93,7 @@ begin
             clock_timestamp() + make_interval(secs => p_lease_s))
         on conflict (id) do update
        set state = excluded.state, waiting = excluded.waiting, detail = excluded.detail, expires_at = excluded.expires_at;
+    perform {schema}.end_handover();
     select ceil(64.0 / greatest(1, count(*)))::integer into v_share
       from {schema}.relay r where r.state = 'leading' and r.expires_at > clock_timestamp();
     select count(*) into v_mine from {schema}.outbox_part p where p.holder = p_relay;
@@ -253,7 +257,7 @@ begin
          where t.part = b.part and t.low > b.low),
     added as (
         insert into {schema}.outbox (id, created_at, topic, key, event_id, payload, headers)
-        select b.id, b.created_at, b.topic, b.key, b.event_id, b.payload, b.headers from back b)
+        select b.id, b.created_at, b.topic, b.key, b.event_id, b.payload, b.headers from back b order by b.id)
     select b.id from back b order by b.id;
     perform pg_notify({schema_literal} || '.outbox', 'released');
 end

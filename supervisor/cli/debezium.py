@@ -1,0 +1,136 @@
+"""`supervisor outbox debezium` and `switch`: set Debezium up, and choose whether it or a relay sends the events."""
+
+from __future__ import annotations
+
+import json
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from supervisor.cli.options import DatabaseUrl, Json, Schema
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.debezium import DebeziumState
+
+_MAX_BYTES: Final = 1_000_000
+"""Just below what a Kafka server accepts by default."""
+
+
+class Mode(StrEnum):
+    """What sends the events."""
+
+    RELAY = "relay"
+    DEBEZIUM = "debezium"
+
+
+def debezium(
+    sql: Annotated[bool, typer.Option("--sql", help="Print only the SQL for the role and the publication.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print only the connector, for Kafka Connect.")] = False,
+    name: Annotated[
+        str | None, typer.Option(help="The name of connector, role, publication and slot.", show_default=False)
+    ] = None,
+    header: Annotated[
+        list[str] | None, typer.Option(help="Send this header by itself too. May be repeated.", show_default=False)
+    ] = None,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+) -> None:
+    """Print the role, the publication and the connector that Debezium needs for this database. Changes nothing."""
+    from supervisor.cli.failures import say, wrong_use
+    from supervisor.cli.service import connection, load
+    from supervisor.db.queries import debezium as debezium_sql
+    from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
+    from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
+
+    if sql and as_json:
+        raise wrong_use("--sql", "and --json exclude each other")
+    if name is not None and not NAME.fullmatch(name):
+        raise wrong_use("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
+    if any(one == ROUTER_HEADER or not HEADER_NAME.fullmatch(one) for one in header or ()):
+        raise wrong_use("--header", f"must be {HEADER_NAME_RULE}, and not {ROUTER_HEADER}, which Debezium uses")
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        server, known = debezium_sql.server(conn, settings.schema_), debezium_sql.state(conn, settings.schema_)
+    if name is None:
+        name = known.name if known and NAME.fullmatch(known.name) else default_name(server.database, settings.schema_)
+    if server.wal_level != "logical":
+        say(f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server")
+    if server.host.startswith(("/", "@")):
+        say("Debezium cannot use this Unix socket: check database.hostname and database.port")
+        server = server._replace(host="localhost")
+    script = debezium_sql.preparation(settings.schema_, name, server.database)
+    config = configuration(server, settings.schema_, name, header or ())
+    connector = json.dumps({"name": name, "config": config}, indent=2)
+    if sql or as_json:
+        typer.echo(script if sql else connector)
+        return
+    typer.echo(
+        f"1. Run this in the database as a superuser (--sql), and give the role {name} a password:\n\n{script}\n\n"
+        f"2. Create the topic __debezium-heartbeat.{name}, and post this to Kafka Connect (--json):\n\n{connector}\n\n"
+        "3. When the connector has run for two minutes: supervisor outbox switch debezium\n"
+        "   If relays have sent to Kafka without partitioner=murmur2_random, keys move to other partitions.\n"
+        "   To keep their order, pause the producers and let the consumers catch up first."
+    )
+
+
+def switch(
+    mode: Annotated[Mode, typer.Argument(help="What sends the events from now on.", show_default=False)],
+    max_bytes: Annotated[
+        int | None,
+        typer.Option(
+            min=1000,
+            max=16_000_000,
+            help=f"For debezium: refuse larger events. Default: the present limit, or {_MAX_BYTES}.",
+            show_default=False,
+        ),
+    ] = None,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Let Debezium or relays send the events of all producers. Run it as the owner of the schema."""
+    from supervisor.cli import output
+    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.service import connection, load
+    from supervisor.db.queries import debezium as debezium_sql
+
+    if mode is Mode.RELAY and max_bytes is not None:
+        raise wrong_use("--max-bytes", "is only for debezium")
+    settings = load(database_url=database_url, schema=schema)
+    where, source, moved = settings.schema_, settings.outbox_source, 0
+    with connection(settings) as conn:
+        if mode is Mode.DEBEZIUM:
+            before = debezium_sql.state(conn, where)
+            limit = max_bytes or (before.max_bytes if before else None) or _MAX_BYTES
+            moved = debezium_sql.use_debezium(conn, where, source=source, max_bytes=limit)
+        else:
+            debezium_sql.use_relay(conn, where)
+        state = debezium_sql.state(conn, where)
+    if as_json:
+        output.print_json({**document(state), "moved": moved})
+        return
+    typer.echo(summary(state))
+    if mode is Mode.DEBEZIUM:
+        typer.echo(f"{output.count(moved)} waiting events were moved to the log; the source of events is {source}")
+
+
+def document(state: DebeziumState | None) -> dict[str, object]:
+    """The mode and the connector's state, for --json."""
+    return {"mode": Mode.DEBEZIUM if state and state.used else Mode.RELAY, "debezium": state and state._asdict()}
+
+
+def summary(state: DebeziumState | None) -> str:
+    """One line that says which way events take."""
+    from supervisor.runtime.formatting import length, size
+
+    if state and state.handing_over:
+        return f"events go to relays, which wait until connector {state.name} has delivered its last: keep it running"
+    if not state or not state.used:
+        return "events go to relays"
+    if state.problem:
+        return f"events should go to Debezium, but stay in the outbox: {state.problem}"
+    return (
+        f"events go to Debezium: {state.name} is {'connected' if state.connected else 'not connected'}, "
+        f"at most {length(state.lag_s)} behind, and keeps {size(state.kept_bytes or 0)} of write-ahead log"
+    )

@@ -1,0 +1,123 @@
+"""Checks of what reads the write-ahead log: replication slots, publications, and Debezium as the relay."""
+
+from collections.abc import Iterable
+
+from supervisor.db.queries.debezium import DebeziumState, publication
+from supervisor.db.queries.doctor import identifier, literal
+from supervisor.db.queries.health import Slot
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.runtime.formatting import count, length, size
+
+
+async def slots(context: Context) -> Iterable[Verdict]:
+    """Finds replication slots that keep much write-ahead log, which can fill the disk."""
+    found = [_slot(slot) for slot in (await context.health()).slots if _too_much(slot, context.limits.slot_bytes)]
+    return found or [ok("no replication slot keeps much write-ahead log")]
+
+
+async def publications(context: Context) -> Iterable[Verdict]:
+    """Finds tables that the server refuses to change, because a publication cannot identify their rows."""
+    found = [
+        problem(
+            f"publication {names} covers table {table}, which has no replica identity: the server refuses to update "
+            "or delete its rows",
+            f"`alter table {identifier(context.schema)}.{identifier(table)} replica identity "
+            f"{'default' if has_key else 'full'}`",
+        )
+        for table, names, has_key in await context.db.unidentified()
+    ]
+    return found or [ok("no publication covers a table without a replica identity")]
+
+
+async def debezium(context: Context) -> Iterable[Verdict]:
+    """Follows the way of an event through server, publication, slot and connector, and names the first fault."""
+    state = await context.db.debezium()
+    if state is None:
+        return [ok("Debezium is not set up as the relay")]
+    if fault := _setup_fault(state, context.schema) or _connector_fault(state, context):
+        what, remedy = fault
+        if state.used:
+            return [problem(what + ("; new events stay in the outbox" if state.problem else ""), remedy)]
+        if state.handing_over:
+            return [problem(f"{what}; relays wait for its last events", remedy)]
+        return [warning(what, f"{remedy}; if Debezium is no longer wanted, drop its slot and its publication")]
+    if state.handing_over:
+        return [note(f"relays wait until connector {state.name} has delivered its last events", "keep it running")]
+    if not state.confirmed:
+        return [note(f"connector {state.name} runs, but has confirmed nothing yet", "check again in a minute")]
+    if not state.used:
+        return [
+            note(f"connector {state.name} is ready, but events go to relays", "`supervisor outbox switch debezium`")
+        ]
+    if pending := (await context.db.outbox()).pending:
+        return [
+            problem(
+                f"{count(pending)} events stayed in the outbox while the slot or the publication was missing, and "
+                "later ones wait behind them",
+                "move them to the log: `supervisor outbox switch debezium`",
+            )
+        ]
+    return [ok(f"connector {state.name} sends the events, and is at most {length(state.lag_s)} behind")]
+
+
+def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
+    """What is wrong in the database, and the remedy."""
+    if state.wal_level != "logical":
+        return (
+            f"wal_level is {state.wal_level}, so Debezium cannot read the log",
+            "`alter system set wal_level = logical`, then restart the server",
+        )
+    anew = "start the connector without stored offsets; it creates the slot"
+    if state.slot_status is None:
+        return f"this database has no replication slot {state.name}", anew
+    if state.slot_status == "lost":
+        return (
+            f"replication slot {state.name} has lost its write-ahead log, with all events that were not delivered",
+            f"raise max_slot_wal_keep_size, run `select pg_drop_replication_slot({literal(state.name)})`, and {anew}",
+        )
+    if state.problem or not state.heartbeats_published:
+        return (
+            state.problem or f"publication {state.name} lacks the heartbeats, so an idle slot may keep all log",
+            f"`{' '.join(publication(schema, state.name).split())}`",
+        )
+    return None
+
+
+def _connector_fault(state: DebeziumState, context: Context) -> tuple[str, str] | None:
+    """What is wrong with the connector, and the remedy."""
+    kept = f"its slot keeps {size(state.kept_bytes or 0)} of write-ahead log"
+    if not state.connected:
+        return f"connector {state.name} is not connected, and {kept}", "see its status in Kafka Connect, and start it"
+    if state.heartbeat_s is None or state.heartbeat_s > context.limits.waited_s:
+        since = "" if state.heartbeat_s is None else f" for {length(state.heartbeat_s)}"
+        return (
+            f"connector {state.name} has sent no heartbeat{since}, and {kept}",
+            "see its log, and compare its rights and its heartbeat settings with `supervisor outbox debezium`",
+        )
+    if (state.lag_s or 0.0) > context.limits.late_s:
+        return (
+            f"connector {state.name} runs, but has confirmed nothing of the last {length(state.lag_s)}, and {kept}",
+            f"see its log: Kafka may be down, or lack the topic of an event or __debezium-heartbeat.{state.name}",
+        )
+    return None
+
+
+def _too_much(slot: Slot, limit: int) -> bool:
+    watched = not slot.active or slot.type == "logical"
+    return slot.wal_status in ("lost", "unreserved") or (watched and (slot.retained_bytes or 0) > limit)
+
+
+def _slot(slot: Slot) -> Verdict:
+    kept = "an unknown amount" if slot.retained_bytes is None else size(slot.retained_bytes)
+    state = "in use" if slot.active else "not in use"
+    return warning(
+        f"replication slot {slot.name} ({slot.type}) is {state} and keeps {kept} of write-ahead log"
+        + (f"; its log is {slot.wal_status}" if slot.wal_status in ("lost", "unreserved") else "")
+        + ": if the disk is full, no job can be stored",
+        "see whether its client keeps up and sends heartbeats (heartbeat.interval.ms of Debezium), and whether a "
+        "transaction has been open for long"
+        if slot.active
+        else "start the client that reads the slot, or drop the slot with all that it has not delivered: "
+        f"`select pg_drop_replication_slot({literal(slot.name)})`",
+    )

@@ -1,0 +1,30 @@
+"""Publications, and a server that is not ready for Debezium. Faults of a connector: tests/outbox/test_debezium.py."""
+
+import pytest
+
+from supervisor.db.queries.debezium import publication
+from supervisor.doctor import Level
+from tests.db.test_publication import refusing
+from tests.doctor.conftest import Patient
+from tests.support.database import Database
+
+
+@pytest.mark.pg("15", "18")
+def test_tables_that_a_publication_blocks_are_named_and_cured(db: Database, patient: Patient) -> None:
+    db.execute("alter table supervisor.outbox replica identity nothing")
+    db.execute("alter table supervisor.history_default replica identity default")
+    db.server.execute("create publication inserts for all tables with (publish = 'insert')", db.name)
+    db.server.execute("create publication everything for all tables with (publish_via_partition_root)", db.name)
+    assert set(refusing(db)) == {"supervisor.outbox", "supervisor.history_default"}
+    found = [finding for finding in patient.ask().findings if finding.check == "publications"]
+    assert [finding.what.partition(",")[0] for finding in found] == [
+        f"publication everything covers table {table}" for table in ("history_default", "outbox")
+    ]
+    for finding in found:
+        patient.cure(finding)
+    assert refusing(db) == {}
+
+
+def test_debezium_needs_a_logical_log(db: Database, patient: Patient) -> None:
+    db.execute(publication(db.schema, "cdc"))
+    patient.finds("debezium", Level.WARNING, "wal_level is replica")
