@@ -61,7 +61,7 @@ class UntilIdle:
         return (
             self._fleet.recovering
             or not self._common.health.ready()[0]
-            or any(worker.snapshot().entries for worker in self._fleet.living())
+            or any(worker.board.glance().holds_jobs for worker in self._fleet.living())
         )
 
     async def _nothing_is_due(self) -> bool:

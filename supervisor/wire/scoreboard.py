@@ -60,6 +60,7 @@ from supervisor.wire.scoreboard_layout import (
     VOID,
     WITHDRAWN,
     Entry,
+    Glance,
     Phase,
     Snapshot,
     WorkerState,
@@ -67,10 +68,12 @@ from supervisor.wire.scoreboard_layout import (
     decode,
 )
 
-__all__ = ["Entry", "Phase", "Scoreboard", "ScoreboardFull", "Snapshot", "WorkerState"]
+__all__ = ["Entry", "Glance", "Phase", "Scoreboard", "ScoreboardFull", "Snapshot", "WorkerState"]
 
 _NAN: Final = math.nan
-_HELD: Final = re.compile(rb"[^\0]")  # the parent searches many times a second, and most entries are free
+# The parent searches the phases many times a second. Most entries are free, and few of the others have started.
+_HELD: Final = re.compile(rb"[^\0]")
+_STARTED: Final = re.compile(rb"[^\0\1\3]")  # an unknown phase counts as started, as in `decode`
 VISIBLE_AFTER_S: Final = 0.05
 """A withdrawn run that is not on the scoreboard as started after this time never starts."""
 
@@ -319,7 +322,13 @@ class Scoreboard:
 
     def read(self) -> Snapshot:
         """What the worker does now, or did last. Each entry is consistent, unless `Entry.torn` is set."""
-        return self._snapshot([entry for index in self.held() if (entry := self._entry(index)) is not None])
+        found = (self._entry(held.start()) for held in _HELD.finditer(self._phases.tobytes()))
+        return self._snapshot([entry for entry in found if entry is not None])
+
+    def started(self) -> list[Entry]:
+        """The entries of the jobs that run. This is cheap even if many others wait."""
+        found = (self._entry(index) for index in self.glance().started)
+        return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
 
     def read_header(self) -> Snapshot:
         """The same without entries. This is cheap even if the worker holds many jobs."""
@@ -352,33 +361,24 @@ class Scoreboard:
         text = self._bytes[HEADER + self.entries * ENTRY :].tobytes().partition(b"\0")[0]
         return text.decode("utf-8", "replace").strip()
 
-    def held(self) -> list[int]:
-        """The indexes of the entries that hold jobs. Pass them to several calls, to search only once."""
-        return [found.start() for found in _HELD.finditer(self._phases.tobytes())]
+    def glance(self) -> Glance:
+        """How many jobs wait and which ones run. It decodes no entry, so it is cheap enough to call often."""
+        phases = self._phases.tobytes().rstrip(b"\0")
+        started = [found.start() for found in _STARTED.finditer(phases)]
+        newest = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
+        return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest)
 
-    def overdue(self, now_ns: int, held: Sequence[int] | None = None) -> list[Entry]:
-        """The started jobs whose deadline has passed, among *held* or all entries. It is cheap enough to call often."""
+    def overdue(self, now_ns: int, among: Sequence[int] | None = None) -> list[Entry]:
+        """The started jobs whose deadline has passed, *among* these entries or all."""
         words = self._words
         found = []
-        for index in self.held() if held is None else held:
+        for index in self.glance().started if among is None else among:
             deadline = words[(HEADER + index * ENTRY + 48) >> 3]
             if 0 < deadline <= now_ns:
                 entry = self._entry(index)
                 if entry and not entry.torn and entry.phase is Phase.STARTED and 0 < entry.deadline_ns <= now_ns:
                     found.append(entry)
         return found
-
-    def count_phases(self, held: Sequence[int]) -> tuple[int, int, int]:
-        """Among *held*: how many jobs have not started, how many run, and when the latest of these started (ns)."""
-        words = self._words
-        claimed, newest, started = 0, 0, 0
-        for index in held:
-            phase = self._phases[index]
-            claimed += phase == Phase.CLAIMED
-            if phase == Phase.STARTED:
-                started += 1
-                newest = max(newest, words[(HEADER + index * ENTRY + 40) >> 3])
-        return claimed, started, newest
 
     def _entry(self, index: int) -> Entry | None:
         start = HEADER + index * ENTRY

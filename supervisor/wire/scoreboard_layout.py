@@ -50,7 +50,7 @@ import struct
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 MAGIC: Final = b"BRD1"
 HEADER: Final = 256
@@ -149,6 +149,15 @@ class Snapshot:
         running = [entry for entry in self.entries if entry.phase is Phase.STARTED]
         kinds = sorted({entry.kind for entry in running})
         return {"kinds": kinds, "job_ids": [entry.job_id for entry in running[:NAMED]]}
+
+
+class Glance(NamedTuple):
+    """What the phases of a scoreboard show."""
+
+    holds_jobs: bool
+    claimed: int  # how many jobs have not started
+    started: list[int]  # the indexes of the jobs that run
+    newest_ns: int  # when the latest of these started
 
 
 def cut(text: str, limit: int) -> bytes:

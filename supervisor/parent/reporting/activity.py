@@ -24,7 +24,6 @@ from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Phase
 
 LOOKED_AT_EVERY_S: Final = 1.0
 _LONGEST_LOOK_S: Final = 60.0
@@ -70,15 +69,14 @@ class Activity:
             await self._link.call(lambda conn: parent_sql.say_doing(conn, self._settings.schema_, doing))
 
     def _doing(self, worker: WorkerProcess) -> dict[str, object]:
-        entries = worker.snapshot().entries
-        started = [entry for entry in entries if entry.phase is Phase.STARTED and not entry.torn]
+        started = [entry for entry in worker.board.started() if not entry.torn]
         started.sort(key=lambda entry: entry.started_ns)
         return {
             "slot": worker.slot,
             "pid": worker.pid,
             "state": str(worker.state),
             "running": len(started),
-            "claimed": sum(entry.phase is Phase.CLAIMED for entry in entries),
+            "claimed": worker.board.glance().claimed,
             "jobs": [
                 {
                     "id": entry.job_id,

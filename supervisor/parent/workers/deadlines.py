@@ -9,7 +9,7 @@ Elsewhere: the unstarted jobs of a blocked worker are given back (unstarted_jobs
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from supervisor.metrics import metrics
@@ -18,6 +18,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import State
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
+from supervisor.wire.scoreboard import Glance
 
 LOOK_EVERY_S: Final = 0.1
 _REST_S: Final = 0.25  # while no worker holds a job
@@ -51,15 +52,15 @@ class Deadlines:
         while True:
             some = False
             for worker in list(self._workers()):
-                held = worker.board.held()
-                some = some or bool(held)
-                self._overdue(worker, held)
+                glance = worker.board.glance()
+                some = some or glance.holds_jobs
+                self._overdue(worker, glance)
                 self._blocked(worker)
-                self._starved(worker, held)
+                self._starved(worker, glance)
             await asyncio.sleep(LOOK_EVERY_S if some else _REST_S)
 
-    def _overdue(self, worker: WorkerProcess, held: Sequence[int]) -> None:
-        overdue = worker.board.overdue(to_ns(time.monotonic()), held)
+    def _overdue(self, worker: WorkerProcess, glance: Glance) -> None:
+        overdue = worker.board.overdue(to_ns(time.monotonic()), glance.started)
         if not overdue or worker.state is State.KILLED:
             return
         for entry in overdue:
@@ -103,9 +104,9 @@ class Deadlines:
                 remedy="make the handler a plain def, which runs in a thread, or await in between",
             )
 
-    def _starved(self, worker: WorkerProcess, held: Sequence[int]) -> None:
+    def _starved(self, worker: WorkerProcess, glance: Glance) -> None:
         """Warn if no slot has become free for long, and jobs have waited since the last one was filled."""
-        claimed, started, newest = worker.board.count_phases(held)
+        claimed, started, newest = glance.claimed, len(glance.started), glance.newest_ns
         now = to_ns(time.monotonic())
         if worker.starved_ns and (started < self._slots.count or newest != worker.starved_ns):
             log.info("worker.fed", slot=worker.slot, after_s=round((now - worker.starved_ns) / 1e9, 1))

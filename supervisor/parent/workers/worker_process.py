@@ -28,7 +28,7 @@ from supervisor.wire.messages import (
     Stop,
     Wake,
 )
-from supervisor.wire.scoreboard import Phase, Snapshot
+from supervisor.wire.scoreboard import Snapshot
 
 
 class WorkerProcess:
@@ -94,7 +94,7 @@ class WorkerProcess:
     @property
     def busy(self) -> bool:
         """Whether it runs jobs now."""
-        return any(entry.phase is Phase.STARTED for entry in self.snapshot().entries)
+        return bool(self.board.glance().started)
 
     def queue_named(self, place: int) -> str:
         """Return the metric label of the queue with this number on its scoreboard."""
