@@ -50,9 +50,11 @@ def add(db, count, *, age="1 hour", kind="k"):
 
 
 @pytest.mark.pg("15", "18")
-def test_a_claim_does_not_read_what_others_have_claimed(db: Database) -> None:
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_claim_does_not_read_what_others_have_claimed(db: Database, committed: bool) -> None:
     jobs = add(db, 2_000)
     one, others = Worker(db), Worker(db)
+    others.holder.conn.autocommit = committed
     assert one.claim(10) + others.claim(1_500) == jobs[:1_510]
     conn = one.holder.conn
     with conn.transaction():

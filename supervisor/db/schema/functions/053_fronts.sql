@@ -44,7 +44,8 @@ begin
            and (f.lease is not null or f.claims = 0) and f.run_at <= clock_timestamp()
            -- Jobs that take turns are added at the front, which has often moved on when they commit.
            and f.fair_key is null
-           and (select j.lease is not null from {schema}.job j
+           and (select j.lease is not null or j.claims = 0 and j.xmax <> 0  -- claimed, or locked for its first claim
+                  from {schema}.job j
                  where j.queue = p_queue and j.priority = p_priority and (j.run_at, j.id + 0) > (p_at, p_id)
                    and (j.lease is null or j.started_at >= p_since)
                  order by j.run_at, j.id + 0 limit 1);
