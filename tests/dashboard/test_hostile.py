@@ -120,9 +120,8 @@ def test_ids_of_any_size_are_shown_and_ordered(db: Database, dashboard: Start) -
 
 
 _READ: Final = """
-    const [paths, done] = arguments;
-    const read = async path => {
-        const page = new DOMParser().parseFromString(await (await fetch(path)).text(), 'text/html');
+    return arguments[0].map(([path, html]) => {
+        const page = new DOMParser().parseFromString(html, 'text/html');
         const foreign = 'script:not([src]), iframe, style, [onload], [onerror], [onfocus], a[href^="javascript:" i],'
             + ' main img, object, embed';
         return {
@@ -130,17 +129,17 @@ _READ: Final = """
             main: page.querySelector('main')?.textContent ?? '', title: page.querySelector('h1')?.textContent ?? '',
             searched: page.querySelector('input[name=q]')?.value,
         };
-    };
-    Promise.all(paths.map(read)).then(done, error => done(String(error)));
+    });
 """
 
 
 def _harmless(browser: Browser, page: Dashboard, paths: Sequence[str]) -> list[dict[str, Any]]:
-    """Pages as the browser reads them: no markup of the data became part of any."""
-    if not browser.driver.current_url.startswith(page.address):
-        browser.open(page.address)
-    found = browser.driver.execute_async_script(_READ, paths)
-    assert isinstance(found, list), found
+    """Pages as the browser reads them: no markup of the data became part of any.
+
+    The browser does not fetch them. It fails requests that wait for a connection (ERR_NETWORK_CHANGED) whenever an
+    address of the machine changes, as when another test starts a container.
+    """
+    found: list[dict[str, Any]] = browser.script(_READ, [(path, page.get(path).text) for path in paths])
     for one in found:
         assert one["foreign"] == 0, f"markup of the data became part of {one['path']}"
         assert one["lists"] <= 1, "an id of the data took the place of ours"
