@@ -9,7 +9,7 @@ Elsewhere: what is sent for jobs (db/queries/job_commands.py), and what it does 
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
@@ -48,6 +48,7 @@ _NEED_SAID: Final = {
     "open_need": "Its jobs run again. If it is still away, they wait again and lose no attempts.",
     "close_need": "Its jobs wait for an hour at most. Running ones go on.",
 }
+_ALL_QUEUES_SAID: Final = {"pause_all": "paused: what runs goes on", "resume_all": "resumed"}
 _SCHEDULE_SAID: Final = {
     "pause_schedule": "The entry is paused: it adds no jobs.",
     "resume_schedule": "The entry runs again, from its next time on.",
@@ -76,6 +77,9 @@ class Done:
     taken: int = 0
     missing: int = 0
 
+    def __add__(self, other: "Done") -> "Done":
+        return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
+
     def query(self) -> dict[str, int | str]:
         """For the address of the page that is shown next."""
         numbers = {"done": self.done, "asked": self.asked, "taken": self.taken, "missing": self.missing}
@@ -85,7 +89,8 @@ class Done:
     def read(cls, params: QueryParams) -> "Done | None":
         """What `query` has written, or None."""
         of_jobs = (*COMMANDS, *FAILURE_COMMANDS)
-        if params.get("said") not in (*of_jobs, *QUEUE_COMMANDS, *_SCHEDULE_SAID, *_NEED_SAID, *EVENT_COMMANDS):
+        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_SAID)
+        if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_SAID, *_NEED_SAID, *EVENT_COMMANDS):
             return None
         return cls(params["said"], *(_small(params.get(name)) for name in ("done", "asked", "taken", "missing")))
 
@@ -102,6 +107,8 @@ class Done:
             return (
                 "A job with its unique key is there: nothing was added." if self.taken else _SCHEDULE_SAID[self.command]
             )
+        if self.command in _ALL_QUEUES_SAID:
+            return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_SAID[self.command]}."
         if self.command in _NEED_SAID:
             return _NEED_SAID[self.command]
         if self.command in EVENT_COMMANDS:

@@ -5,6 +5,7 @@ characters that change the direction of text, are shown as escapes such as \\u20
 with < > & as escapes, so that no browser reads it as HTML.
 """
 
+import hashlib
 import json
 import re
 import unicodedata
@@ -20,8 +21,9 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from supervisor.dashboard import csrf
+from supervisor.dashboard import csrf, plots
 from supervisor.dashboard.navigation import NAV
+from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
 from supervisor.runtime import formatting
 
@@ -129,11 +131,14 @@ def environment() -> Environment:
         span=formatting.length,
         size=formatting.size,
         first_line=formatting.first_line,
+        duration=plots.duration,
+        within=plots.within,
+        ident=ident,
         pretty=pretty,
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
-    made.globals.update(spark=spark, count=formatting.count)
+    made.globals.update(spark=spark, count=formatting.count, ranges=RANGES)
     return made
 
 
@@ -148,6 +153,11 @@ def visible(value: object) -> object:
         for char in value
     )
     return _DIRECTION_CHANGES.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def ident(name: str) -> str:
+    """A part of an element's id for any *name*. When rows change places, the focus stays with the row of its name."""
+    return hashlib.sha256(name.encode()).hexdigest()[:16]
 
 
 def pretty(value: object) -> str:

@@ -1,7 +1,9 @@
 """The addresses of the dashboard. Each page exists as HTML, and as JSON with .json at the end of its address.
 
-GET   /  /jobs  /jobs/ID  /failures  /queues  /schedules  /outbox  /health
+GET   /  /charts  /jobs  /jobs/ID  /failures  /queues  /schedules  /outbox  /health
                                                    and with .json (the first as /overview.json)
+GET   /jobs/open?id=ID                             leads to that job
+GET, POST  /jobs/all, /queues/all                  order=..., and the filter of the list: GET asks, POST does it
 POST  /jobs/order                                  order=retry|cancel|force|reschedule|release, id=..., and a time
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=...
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
@@ -21,10 +23,22 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from supervisor.dashboard import actions
+from supervisor.dashboard import actions, csrf, parameters
 from supervisor.dashboard.access import COOKIE, SESSION_S
 from supervisor.dashboard.error_pages import Refused
-from supervisor.dashboard.pages import failures, health, job, jobs, outbox, overview, queues, schedules
+from supervisor.dashboard.pages import (
+    all_jobs,
+    all_queues,
+    charts,
+    failures,
+    health,
+    job,
+    jobs,
+    outbox,
+    overview,
+    queues,
+    schedules,
+)
 from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
 
 if TYPE_CHECKING:
@@ -32,7 +46,7 @@ if TYPE_CHECKING:
 
 Answer = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
-_FILTERS = ("status", "queue", "kind", "failure", "q", "before", "after")
+_FILTERS = (*jobs.FILTERS, "before", "after")
 _MOST_BACK = 4_000
 
 
@@ -41,10 +55,18 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
     answers, settings = dashboard.answers, dashboard.settings
     pages: list[tuple[str, str, str, Answer]] = [
         ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
+        ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
+        ("jobs", "/jobs/all", "/jobs/all.json", lambda request: all_jobs.ask(answers, request.query_params)),
+        ("queues", "/queues/all", "/queues/all.json", lambda request: all_queues.ask(answers, request.query_params)),
         ("jobs", "/jobs", "/jobs.json", lambda request: jobs.page(answers, request.query_params)),
         ("jobs", "/jobs/{id:int}", "/jobs/{id:int}.json", lambda request: job.page(answers, request.path_params["id"])),
-        ("failures", "/failures", "/failures.json", lambda _: failures.page(answers, dashboard.trials)),
-        ("queues", "/queues", "/queues.json", lambda _: queues.queues(answers)),
+        (
+            "failures",
+            "/failures",
+            "/failures.json",
+            lambda request: failures.page(answers, dashboard.trials, request.query_params),
+        ),
+        ("queues", "/queues", "/queues.json", lambda request: queues.queues(answers, request.query_params)),
         ("schedules", "/schedules", "/schedules.json", lambda _: schedules.page(answers)),
         ("outbox", "/outbox", "/outbox.json", lambda _: outbox.page(answers)),
         ("health", "/health", "/health.json", lambda _: health.page(answers, settings)),
@@ -53,6 +75,9 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
         Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static"),
         Route("/login", dashboard.with_error_page(_login(dashboard)), methods=["GET", "POST"]),
         Route("/logout", dashboard.with_error_page(_logout(dashboard)), methods=["POST"]),
+        Route("/jobs/open", dashboard.with_error_page(_open_job), methods=["GET"]),
+        Route("/jobs/all", dashboard.with_error_page(_all_jobs_command(dashboard)), methods=["POST"]),
+        Route("/queues/all", dashboard.with_error_page(_all_queues_command(dashboard)), methods=["POST"]),
         Route("/jobs/order", dashboard.with_error_page(_job_command(dashboard)), methods=["POST"]),
         Route("/failures/order", dashboard.with_error_page(_failure_command(dashboard)), methods=["POST"]),
         Route("/queues/order", dashboard.with_error_page(_queue_command(dashboard)), methods=["POST"]),
@@ -84,9 +109,38 @@ def _job_command(dashboard: "Dashboard") -> Endpoint:
         back = fields.get("back")
         if back is None:
             return _see(request, f"/jobs/{ids[0]}", done.query())
-        # Keep only the filters of the list. A forged form could otherwise put anything into the address.
-        kept = [pair for pair in parse_qsl(back[:_MOST_BACK]) if pair[0] in _FILTERS]
-        return _see(request, "/jobs", [*kept, *done.query().items()])
+        return _back(request, "/jobs", back, done)
+
+    return endpoint
+
+
+async def _open_job(request: Request) -> Response:
+    job_id = parameters.number(request.query_params, "id")
+    return _see(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
+
+
+async def _all_fields(dashboard: "Dashboard", request: Request) -> dict[str, str]:
+    """The parameters of a command's address and the fields of its form. A filter counts in either place."""
+    given = [*request.query_params.items(), *await dashboard.command_form(request)]
+    return {name: value for name, value in given if name != csrf.FIELD}
+
+
+def _all_jobs_command(dashboard: "Dashboard") -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        page = await all_jobs.go_on(dashboard.answers, await _all_fields(dashboard, request))
+        if page.data["next"] or wants_json(request):
+            return dashboard.answer(request, page, here="jobs")
+        return _see(request, "/jobs", {**page.data["filter"], **page.hints["so_far"].query()})
+
+    return endpoint
+
+
+def _all_queues_command(dashboard: "Dashboard") -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        done = await all_queues.carry_out(dashboard.answers, await _all_fields(dashboard, request), "the dashboard")
+        if wants_json(request):
+            return as_json({"text": done.text(), **done.query()})
+        return _back(request, "/queues", request.url.query, done)
 
     return endpoint
 
@@ -97,7 +151,7 @@ def _failure_command(dashboard: "Dashboard") -> Endpoint:
         done = await actions.carry_out_on_failure(dashboard.answers, dashboard.trials, fields)
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
-        return _see(request, "/failures", done.query())
+        return _back(request, "/failures", request.url.query, done)
 
     return endpoint
 
@@ -108,7 +162,7 @@ def _queue_command(dashboard: "Dashboard") -> Endpoint:
         done = await actions.carry_out_on_queue(dashboard.answers, fields, "the dashboard")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
-        return _see(request, "/queues", done.query())
+        return _back(request, "/queues", request.url.query, done)
 
     return endpoint
 
@@ -184,6 +238,12 @@ def _inside(to: str) -> str:
     """*to* if it is a path of the dashboard, else the first page. So a login never leads to another site."""
     plain = to.isprintable() and "\\" not in to and len(to) <= _MOST_BACK
     return to if plain and to.startswith("/") and not to.startswith("//") else "/"
+
+
+def _back(request: Request, path: str, query: str, done: actions.Done) -> RedirectResponse:
+    """Lead back to a list. Only its filters are kept: a forged form could otherwise put anything into the address."""
+    kept = [pair for pair in parse_qsl(query[:_MOST_BACK]) if pair[0] in _FILTERS]
+    return _see(request, path, [*kept, *done.query().items()])
 
 
 def _see(request: Request, path: str, query: Mapping[str, object] | Sequence[tuple[str, object]]) -> RedirectResponse:

@@ -46,6 +46,7 @@ class SharedAnswers:
         """The result of *ask*, or the shared one of this *name* if it is at most *lasts_s* seconds old."""
         until, task = self._answers.get(name, (0.0, None))
         if task is None or (task.done() and (time.monotonic() >= until or task.exception() is not None)):
+            self._drop_old()
             task = asyncio.get_running_loop().create_task(_awaited(ask))
             task.add_done_callback(
                 lambda done: done.cancelled() or done.exception()
@@ -53,6 +54,11 @@ class SharedAnswers:
             self._answers[name] = (time.monotonic() + lasts_s, task)
         answer: T = await asyncio.shield(task)
         return answer
+
+    def _drop_old(self) -> None:
+        """Names contain what users search for, so there is no end to them."""
+        now = time.monotonic()
+        self._answers = {name: one for name, one in self._answers.items() if now < one[0] or not one[1].done()}
 
     async def soon(self, name: str, lasts_s: float, ask: Callable[[], Awaitable[T]], wait_s: float) -> T | None:
         """Like `shared`, for a slow query: None if there is no result within *wait_s* seconds. The query goes on."""

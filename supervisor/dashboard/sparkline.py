@@ -1,4 +1,4 @@
-"""Sparklines: small SVG charts of an hour of counts.
+"""Sparklines: small SVG charts of counts over time.
 
 Always true: the markup contains only numbers and texts of this package, so templates need not escape it. The colours
 come from the style sheet.
@@ -8,15 +8,18 @@ from collections.abc import Sequence
 
 from markupsafe import Markup, escape
 
+from supervisor.runtime.formatting import length
+
 _WIDTH, _HEIGHT = 120, 28
 
 
-def spark(counts: Sequence[int], kind: str, label: str) -> Markup:
+def spark(counts: Sequence[int], kind: str, label: str, minutes: int = 1) -> Markup:
     """A bar chart with one bar per count, the oldest first.
 
     Args:
         kind: "good" or "bad". The style sheet chooses the colour by it.
         label: What is counted, such as "done per minute". Screen readers read it.
+        minutes: The time that one count covers.
     """
     most = max(counts, default=0)
     step = _WIDTH / max(1, len(counts))
@@ -28,6 +31,8 @@ def spark(counts: Sequence[int], kind: str, label: str) -> Markup:
     description = (
         f"{label}: {counts[-1] if counts else 0:,} in the current minute, {most:,} at most in {len(counts)} minutes"
     )
+    if minutes > 1:
+        description = f"{label}: at most {most:,} in {length(60 * minutes)}"
     return Markup(
         '<svg class="spark {kind}" viewBox="0 0 {width} {height}" preserveAspectRatio="none" role="img" '
         'aria-label="{description}"><title>{description}</title>'

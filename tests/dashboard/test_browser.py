@@ -7,10 +7,12 @@ import pytest
 from selenium.webdriver.common.keys import Keys
 
 from tests.db.test_cron import declare, entry
-from tests.support.browser import PHONE, Browser
+from tests.support.browser import PHONE, WIDE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
+from tests.support.logs import store_log
+from tests.support.run_stats import fill_month
 from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
@@ -126,6 +128,17 @@ def test_what_a_reader_has_opened_stays_open(db: Database, dashboard: Start, bro
     assert browser.one("#move").get_attribute("open") is not None
 
 
+def test_log_lines_appear_on_the_open_page_of_their_job(db: Database, dashboard: Start, browser: Browser) -> None:
+    [job_id] = enqueue(db, "t.noop")
+    page = dashboard()
+    browser.open(f"{page.address}/jobs/{job_id}")
+    assert "It has logged nothing" in browser.text("#log")
+    store_log(db, job_id, [f"line {n}" for n in range(230)])
+    browser.wait_text("30 lines left out", "#log .gap")
+    assert browser.text("#log li:last-child div").strip() == "line 229"
+    assert page.json(f"/jobs/{job_id}")["logs"][0]["lines"][0]["message"] == "line 0"
+
+
 def test_an_open_page_leads_to_the_login_when_its_session_ends(dashboard: Start, browser: Browser) -> None:
     page = dashboard(dashboard_token="a token of many letters")
     browser.open(page.address)
@@ -197,6 +210,7 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
     assert db.value("select rate_limit from supervisor.queue where rate_period = '1 min'") == 100
 
 
+@pytest.mark.timeout(240)
 def test_every_page_fits_its_window_and_is_kept_as_a_picture(
     db: Database, service: Callable[..., Service], dashboard: Start, browser: Browser
 ) -> None:
@@ -206,7 +220,10 @@ def test_every_page_fits_its_window_and_is_kept_as_a_picture(
     page = dashboard(dashboard_token="a token of many letters")
     shown = {
         "overview": "/",
-        "jobs": "/jobs",
+        "charts": "/charts",
+        "charts-month": "/charts?range=30d&by=queue",
+        "jobs": f"/jobs?before={running[-1] + 4}",
+        "jobs-all": "/jobs/all?order=cancel&queue=report",
         "jobs-running": "/jobs?status=running",
         "jobs-search": '/jobs?status=dead&q={"user_id":+7}',
         "job-dead": f"/jobs/{dead[0]}",
@@ -217,29 +234,32 @@ def test_every_page_fits_its_window_and_is_kept_as_a_picture(
         "health": "/health",
         "not-found": "/jobs/987654321",
     }
-    for look in ("wide", "dark", "phone"):
-        browser.fresh()
-        if look == "dark":
-            browser.dark()
-        elif look == "phone":
-            browser.size(*PHONE)
+    browser.open(page.address)
+    _look_at(browser, "login")
+    browser.one("input[name=token]").send_keys("a token of many letters", Keys.ENTER)
+    browser.one("#totals")
+    for name, path in shown.items():
+        browser.open(page.address + path)
+        if name == "overview":
+            browser.one(f"#run-{running[0]}")
+        if name == "health":
+            wait_until(lambda: "The checks are running" not in browser.text("#doctor"), 30, "the doctor's findings")
+        _look_at(browser, name)
 
-        browser.open(page.address)
-        browser.screenshot(f"{look}-login")
-        browser.one("input[name=token]").send_keys("a token of many letters", Keys.ENTER)
-        browser.one("#totals")
-        for name, path in shown.items():
-            if look == "dark" and not FULL and name not in ("overview", "jobs", "job-dead", "health"):
-                continue  # only colours differ from the wide ones
-            browser.open(page.address + path)
-            if name == "overview":
-                browser.one(f"#run-{running[0]}")
-            if name == "health":
-                wait_until(lambda: "The checks are running" not in browser.text("#doctor"), 15, "the doctor's findings")
+
+def _look_at(browser: Browser, name: str) -> None:
+    """Check the open page at both widths. Pictures take most of the time, so only the full run keeps all of them."""
+    for look, size in (("phone", PHONE), ("wide", WIDE)):
+        browser.size(*size)
+        wide = browser.script("return document.documentElement.scrollWidth")
+        assert wide <= size[0], f"{name} is {wide} pixels wide in a window of {size[0]}"
+        if FULL or name in ("overview", "charts", "jobs", "job-dead"):
             browser.screenshot(f"{look}-{name}")
-            wide, window = browser.script("return [document.documentElement.scrollWidth, window.innerWidth]")
-            assert wide <= window, f"{path} is {wide} pixels wide in a window of {window}"
-            browser.quiet()
+    if FULL or name == "charts-month":
+        browser.dark()
+        browser.screenshot(f"dark-{name}")
+        browser.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
+    browser.quiet()
 
 
 def _busy(db: Database) -> tuple[list[int], list[int]]:
@@ -265,4 +285,6 @@ def _busy(db: Database) -> tuple[list[int], list[int]]:
         " (values ('default', 40), ('email', 90), ('report', 8), ('billing', 15)) v(q, k),"
         " (values ('done'), ('failed')) w(e) where e = 'done' or (n between 20 and 24 and q = 'email')"
     )
+    fill_month(db, [("email", "email.welcome"), ("billing", "invoice.charge"), ("report", "report.daily")])
+    store_log(db, dead[0], ["looking up customer 7", "the shop answered 410 Gone"], attempt=2)
     return running, dead

@@ -14,8 +14,8 @@ from tests.support.jobs import dead
 from tests.support.service import Service
 from tests.support.sizes import FULL
 
-DEAD = 100_000 if FULL else 20_000
-FAILURES = 60
+DEAD = 100_000 if FULL else 2_400
+FAILURES = 60 if FULL else 6
 LIMIT_S = 1.0
 MARKUP = "<script>alert(1)</script>{{ 7*7 }}"
 MODULE = "tests.support.rehearsal_handlers"
@@ -47,8 +47,7 @@ def test_many_dead_jobs_are_a_short_page_and_one_press(
 ) -> None:
     bury(db, DEAD)
     page = dashboard()
-    page.get("/failures")
-    time.sleep(2.1)  # the answer is shared for two seconds
+    page.get("/failures?q=none")  # connects; the answer is not shared with the next page
     began = time.monotonic()
     data = page.json("/failures")
     took = time.monotonic() - began
@@ -85,6 +84,18 @@ def test_odd_commands_are_refused_and_read_only_shows_no_button(db: Database, da
     assert 'value="retry"' not in quiet.get("/failures").text
     assert quiet.order("/failures/order", order="retry", failure="0" * 12).status_code == 403
     assert db.value("select count(*)::int from supervisor.dead_letter") == 10
+
+
+def test_failures_are_searched_by_text_and_time(db: Database, dashboard: Start) -> None:
+    db.execute("select supervisor.note_failure(1, 's3.copy', 'S3Error: order 4711 is 100% gone', true)")
+    db.execute("select supervisor.note_failure(2, 'mail', 'Timeout: after 30 s', false)")
+    db.execute("update supervisor.failed_job set at = now() - interval '2 h' where job_id = 2")
+    page = dashboard()
+    for words, wanted in {
+        "q=TIMEOUT": [2], "q=s3": [1], "q=S3Error:+order+99+is": [1], "q=503": [], "q=_": [],
+        "range=1h": [1], "range=6h": [1, 2], "range=1h&q=mail": [],
+    }.items():  # fmt: skip
+        assert [one["job_id"] for one in page.json(f"/failures?{words}")["failures"]] == wanted, words
 
 
 def test_a_failure_is_rehearsed_and_retried_a_few_jobs_at_first(

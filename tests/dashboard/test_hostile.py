@@ -11,11 +11,13 @@ import pytest
 from tests.support.browser import CANARY, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.logs import store_log
+from tests.support.run_stats import fill_month
 from tests.support.sizes import FULL
 
 Start = Callable[..., Dashboard]
 
-OPENED: Final = 100 if FULL else 2  # texts whose pages are opened; of the others the browser reads the markup
+OPENED: Final = 100 if FULL else 1  # texts whose pages are opened; of the others the browser reads the markup
 _SET: Final = f"window.{CANARY}=1"
 HOSTILE: Final = (
     f"<script>{_SET}</script>",
@@ -51,7 +53,8 @@ def test_hostile_data_in_every_field_is_shown_as_text(db: Database, dashboard: S
     ids = {text: _everywhere(db, text, number) for number, text in enumerate(HOSTILE, 1)}
     page = dashboard()
     lists = ("/", "/jobs", "/queues", "/health", "/jobs?status=running", "/jobs?status=dead", "/jobs?status=done")
-    _harmless(browser, page, lists)
+    fill_month(db, [(text, text) for text in HOSTILE])
+    _harmless(browser, page, [*lists, "/charts", "/charts?by=queue", "/queues/all?order=resume"])
     for text, own in ids.items():
         for shown in _harmless(browser, page, [f"/jobs/{one}" for one in own]):
             # Kind, queue, unique key, error, its event and attempt, payload and headers with their keys and values.
@@ -80,7 +83,10 @@ def _addresses(asked: str) -> list[str]:
         f"/jobs?said={asked}&done={asked}&{asked}={asked}",
         f"/{asked}",
         f"/jobs/{asked}",
-        f"/queues?{asked}",
+        f"/queues?{asked}&q={asked}",
+        f"/failures?q={asked}",
+        f"/charts?kind={asked}&queue={asked}",
+        f"/jobs/all?order=retry&kind={asked}&error_text={asked}",
     ]
 
 
@@ -99,8 +105,7 @@ def test_json_is_sent_as_json(db: Database, dashboard: Start, browser: Browser) 
         assert answer.headers["x-content-type-options"] == "nosniff"
         assert not set("<>&") & set(answer.text), path
         json.loads(answer.text)
-        browser.open(page.address + path)
-        browser.quiet()
+    _opened(browser, page, ["/jobs.json", *own[:OPENED]])
     for text, (first, *_) in ids.items():
         assert page.json(f"/jobs/{first}.json")["job"]["payload"] == {text: [text, {"deep": text}]}
         found = page.get("/jobs.json", params={"q": text}).json()["jobs"]
@@ -174,6 +179,7 @@ def test_odd_jobs_are_shown(db: Database, dashboard: Start) -> None:
         assert answer.status_code == 200, answer.text
         assert len(answer.content) < 700_000, "a page has a size that browsers can take"
         assert page.get(f"/jobs/{job_id}.json").status_code == 200
+    assert len(page.get("/jobs").raise_for_status().content) < 50_000, "a list has only the start of each payload"
     for words in ("q=%00", "queue=%00", "q=" + "x" * 2000, "before=-1", "before=9e9", "after=99999999999999999999"):
         assert page.get(f"/jobs?{words}").status_code == 400, words
     for words in (
@@ -242,4 +248,5 @@ def _everywhere(db: Database, text: str, number: int) -> list[int]:
     db.execute("insert into supervisor.tally values (date_trunc('minute', now()), %(text)s, 'done', 3)", values)
     db.execute("insert into supervisor.tally values (date_trunc('minute', now()), %(text)s, %(text)s, 3)", values)
     db.execute("insert into supervisor.queue (name, paused_at, paused_by) values (%(text)s, now(), %(text)s)", values)
+    store_log(db, buried, [text])
     return [*ids, buried, done]

@@ -23,10 +23,12 @@ from supervisor.db.queries.operator import Filter
 from supervisor.db.queries.status import PLANS
 from supervisor.db.queries.worker import Lane
 from supervisor.db.statements import statement
+from tests.support import proc
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.many import fill
 from tests.support.queue import Holder
+from tests.support.run_stats import fill_month
 from tests.support.sizes import FULL
 
 ROWS: Final = 5_000_000 if FULL else 50_000
@@ -41,18 +43,25 @@ def test_every_page_is_there_within_a_second_five_at_a_time(
     db: Database, dashboard: Start, report: Callable[[str], None]
 ) -> None:
     ids = fill(db, ROWS)
+    fill_month(db, [(f"q{n % 20:02}", f"kind.{n}") for n in range(100 if FULL else 3)])
     page = dashboard()
     deep = [ids["last"] * share // 10 for share in (9, 5, 1)]
     filters = [
         *("queue=q07", "queue=rare", "queue=none+such", "kind=rare", f"kind=rare&before={deep[1]}", "q=needle"),
         *('q={"n":+77}', 'status=dead&q={"no+such":+1}', "status=done&queue=rare", "status=running&queue=q07"),
+        *("error_text=none+such", "status=dead&range=15m"),
     ]
-    paths = ["/", "/queues", "/health", "/jobs"]
+    paths = ["/", "/queues", "/health", "/jobs", "/jobs/all?order=retry", "/jobs/all?order=cancel&q=needle"]
+    paths += [f"/charts?{words}" for words in ("range=1h", "range=24h&by=queue", "range=30d", "range=30d&kind=kind.1")]
     paths += [f"/jobs?{end}={one}" for end in ("before", "after") for one in deep]
     paths += [f"/jobs?status={status}" for status in (*ALL, "scheduled")]
     paths += [f"/jobs?{words}" for words in filters]
     paths += [f"/jobs/{ids[name]}" for name in ("queued", "running", "dead", "done")] + ["/jobs/999999999"]
-    for path in ("/", "/jobs"):  # starting, connecting, and reading templates are not a page's cost
+    for path in (
+        "/",
+        "/jobs",
+        "/charts?range=15m",
+    ):  # starting, connecting, and reading templates are not a page's cost
         page.get(path)
 
     def ask(path: str) -> tuple[float, str, int]:
@@ -65,6 +74,9 @@ def test_every_page_is_there_within_a_second_five_at_a_time(
     for name, (count, p50, p99) in claimed.items():
         report(f"claims {name}: {count}, p50 {p50 * 1000:.1f} ms, p99 {p99 * 1000:.1f} ms")
     report(f"{ROWS:,} rows, {AT_ONCE} at once: slowest {', '.join(f'{path} {s:.3f} s' for s, path, _ in took[:6])}")
+    if FULL:
+        costs = ", ".join(f"{path} {processor_s(db, page, path):.2f} s" for path in paths)
+        report(f"processor time of dashboard and database: {costs}")
     assert {code for _, path, code in took if path != "/jobs/999999999"} == {200}
     if FULL:
         assert took[0][0] < LIMIT_S, took[:10]
@@ -178,6 +190,18 @@ def test_a_page_that_ran_out_of_time_goes_on_where_it_stopped(db: Database) -> N
 # -- helpers ----------------------------------------------------------------------------
 
 
+def processor_s(db: Database, page: Dashboard, path: str) -> float:
+    """What one page costs. Unlike its duration, this hardly depends on what else the machine does."""
+    page.order(order="retry", id="0")  # a command drops the answers that viewers share
+    sessions = db.rows(
+        "select pid from pg_stat_activity where datname = current_database() and application_name ~ 'dashboard'"
+    )
+    processes = [page.pid, *(pid for (pid,) in sessions)]
+    before = [one for one in map(proc.look, processes) if one]
+    page.get(path)
+    return sum((proc.look(one.pid) or one).cpu_s - one.cpu_s for one in before)
+
+
 def expected(db: Database, search: Search) -> list[int]:
     """What fits, by the public view and without cleverness."""
     wanted = search.wanted
@@ -249,7 +273,7 @@ class ClaimsBeside:
     def __enter__(self) -> dict[str, tuple[int, float, float]]:
         self.result: dict[str, tuple[int, float, float]] = {}
         self._holder = Holder(self._db)
-        alone = self._for(2.0)
+        alone = self._for(2.0 if FULL else 0.1)
         self.result["alone"] = _summary(alone)
         self._thread = threading.Thread(target=self._go_on)
         self._thread.start()

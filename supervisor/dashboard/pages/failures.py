@@ -1,7 +1,13 @@
-"""The page Failures: what dead and retried jobs have failed of, each failure once, with a button for all its jobs."""
+"""The page Failures: what dead and retried jobs have failed of, each failure once, with a button for all its jobs.
 
+Parameters of the address: q (text in the error, its place or the kind), range (ranges.py).
+"""
+
+from collections.abc import Mapping
 from typing import Any, Final
 
+from supervisor.dashboard import parameters
+from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
@@ -10,17 +16,20 @@ from supervisor.db.queries import failures as failures_sql
 MOST_SHOWN: Final = 50
 
 
-async def page(answers: SharedAnswers, trials: Trials) -> Page:
-    """The page with the latest failures."""
-    data = await answers.shared("failures", 2.0, lambda: _gather(answers))
+async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]) -> Page:
+    """The page with the latest failures that match the parameters."""
+    text, span = parameters.text(params, "q"), parameters.choice(params, "range", RANGES)
+    data = await answers.shared(f"failures {text!r} {span}", 2.0, lambda: _gather(answers, text, span))
     texts = trials.texts()
     busy = any(one["running"] for one in texts.values())
     return Page("failures.html", "Failures", {**data, "trials": texts}, refresh_s=1.0 if busy else 5.0)
 
 
-async def _gather(answers: SharedAnswers) -> dict[str, Any]:
-    found = await answers.pool.look(failures_sql.failures, limit=MOST_SHOWN)
+async def _gather(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
+    within_s = RANGES[span].seconds if span else None
+    found = await answers.pool.look(failures_sql.failures, limit=MOST_SHOWN, text=text, within_s=within_s)
     return {
+        "filter": {"q": text, "range": span},
         "failures": [one.document() for one in found],
         "left_out": found[0].failures - len(found) if found else 0,
         "counted": failures_sql.MOST_COUNTED,

@@ -1,4 +1,4 @@
-"""The page of one job: its payload, its attempts, the worker that runs it, and the commands that are possible."""
+"""The page of one job: its payload, its attempts, its log, the worker that runs it, and the possible commands."""
 
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -11,6 +11,7 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
+from supervisor.db.queries import logs as logs_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.model.forecast import words
 from supervisor.runtime.sealing import key_of
@@ -38,6 +39,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     gate = await answers.pool.look(gates_sql.of_job, job_id)
     found = await answers.pool.look(operator_sql.job_steps, job_id, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
     steps = steps_of({**row, "steps": found})
+    logs = await answers.pool.look(logs_sql.job_logs, job_id)
     story = tell(row, datetime.now(UTC))
     living = row["status"] in ("queued", "running")
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
@@ -51,9 +53,12 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
             "steps_all": found[0]["steps_all"] if found else 0,
+            "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
             "forecast": None if will_run is None else will_run._asdict(),
         },
         {
+            "logs": logs,
+            "most_runs": logs_sql.MOST_RUNS,
             "events": story.steps,
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),
             "steps": steps,

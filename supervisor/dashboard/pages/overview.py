@@ -86,4 +86,4 @@ def _remarks(data: dict[str, Any]) -> Any:
             f"{count(totals['done_in_hour'])} jobs were done."
         )
         level = "bad" if totals["bad_in_hour"] > totals["done_in_hour"] else "warn"
-        yield {"level": level, "text": text, "path": "/jobs?status=dead"}
+        yield {"level": level, "text": text, "path": "/failures?range=1h"}

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Final, TypeAlias
 
+from supervisor.dashboard import parameters
 from supervisor.dashboard.pages.workers import fleet
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -35,19 +36,27 @@ _COUNTED_IN_ALL: Final = 40_000
 Lines: TypeAlias = dict[str, dict[str, list[int]]]
 
 
-async def queues(answers: SharedAnswers) -> Page:
-    """The page with all queues in use. Those whose jobs have waited longest come first."""
-    data = await answers.shared("queues", 1.0, lambda: _gather(answers))
+async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
+    """The page with the queues that have `q` in their name. Those whose jobs have waited longest come first."""
+    text = parameters.text(params, "q")
+    data = await answers.shared(f"queues {text!r}", 1.0, lambda: _gather(answers, text))
     return Page("queues.html", "Queues", data, refresh_s=5.0)
 
 
-async def _gather(answers: SharedAnswers) -> dict[str, Any]:
+def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]:
+    """The queues with *text* in their name, in any case."""
+    return [one for one in depths if (text or "").casefold() in one.queue.casefold()]
+
+
+async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
     depths, settings, _ = await known(answers)
+    depths = matching(depths, text)
     shown = depths[:MOST_SHOWN]
     lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
     waiting = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(gates_sql.waiting))
     needs = await answers.pool.look(needs_sql.needs)
     return {
+        "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
         "steps": None if waiting is None else _dicts(waiting.by_step),
         "needs": [one._asdict() | {"words": one.words, "away": one.away} for one in needs[:MOST_SHOWN]],

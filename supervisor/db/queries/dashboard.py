@@ -1,6 +1,7 @@
 """Lists of jobs, workers and counts. Their cost does not depend on how many jobs there are.
 
     page       jobs that match a search, a page at a time in either direction
+    count, matching             the same jobs, for a command that reaches all of them
     running    the jobs that are claimed now
     workers, named, holder      which worker runs which job
     lines      how many jobs ended in which way, for each minute
@@ -35,6 +36,8 @@ _LARGE_TEXT_LOOK: Final = 4_000
 _GROWTH: Final = 4
 _FRONT_ROWS: Final = 20_000
 _MOST_WORKERS: Final = 2_000
+_PAYLOAD_CHARS: Final = 200
+_PAYLOAD_BYTES: Final = 8_192
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +69,18 @@ class Search:
     Attributes:
         holds: JSON text that the payload must contain (`@>`).
         says: Text that must occur in the payload, in its JSON text or in one of its strings. Case does not matter.
+        error: Text that must occur in the last error. Case does not matter.
+        within_s: The job has ended at most so long before `at`. If it has not ended, it was added since then.
+        at: The second since 1970 in which an operator was asked; None: now. Jobs that have ended later do not match.
+            In a search for running jobs only, nor do those that have started later.
     """
 
     wanted: Filter
     holds: str | None = None
     says: str | None = None
+    error: str | None = None
+    within_s: int | None = None
+    at: int | None = None
 
     @property
     def narrow(self) -> bool:
@@ -81,7 +91,7 @@ class Search:
         )  # beside queued ones few run; beside dead, few are cancelled
         wanted = self.wanted
         others = (wanted.queue, wanted.kind, wanted.failure, wanted.scheduled, self.holds, self.says)
-        return rare or any(part is not None for part in others)
+        return rare or any(part is not None for part in (*others, self.error, self.within_s))
 
     def parameters(self) -> dict[str, object]:
         statuses = set(self.wanted.statuses)
@@ -98,7 +108,16 @@ class Search:
             "holds": self.holds,
             "says": says,
             "written": written if written != says else None,
+            "error": self.error,
+            "within_s": self.within_s,
+            "at": self.at,
+            "whole": True,
         }
+
+    @property
+    def largest_look(self) -> int:
+        """The most rows of a table that one statement may read."""
+        return _LARGEST_LOOK if self.says is None and self.error is None else _LARGE_TEXT_LOOK
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +176,6 @@ def _look(
     conn: Connection, schema: str, side: str, search: Search, start: int | None, limit: int, patience_s: float | None
 ) -> _Found:
     until = None if patience_s is None else time.monotonic() + patience_s
-    largest = _LARGEST_LOOK if search.says is None else _LARGE_TEXT_LOOK
     window = _FIRST_LOOK if search.narrow else limit + 1
     rows: list[JobRow] = []
     edge, looked = start, 0
@@ -181,7 +199,53 @@ def _look(
             return _Found(rows, None, looked, False)
         if until is not None and time.monotonic() >= until:
             return _Found(rows, edge, looked, len(rows) < limit)
-        window = min(largest, max(_FIRST_LOOK, window * _GROWTH))
+        window = min(search.largest_look, max(_FIRST_LOOK, window * _GROWTH))
+
+
+def count(conn: Connection, schema: str, search: Search, *, upto: int, patience_s: float) -> tuple[int, bool]:
+    """Count the jobs that match, from the id *upto* down. Also return whether the time was up before all were read."""
+    until = time.monotonic() + patience_s
+    total, edge = 0, None
+    while True:
+        ids, edge = _ids(conn, schema, search, search.largest_look, before=edge)
+        total += sum(one <= upto for one in ids)
+        if edge is None or time.monotonic() >= until:
+            return total, edge is not None
+
+
+def matching(
+    conn: Connection, schema: str, search: Search, *, after: int, upto: int, most: int
+) -> tuple[list[int], int | None]:
+    """Read *most* jobs above the id *after*. Return those that match, and where to go on. None: *upto* is reached."""
+    ids, edge = _ids(conn, schema, search, most, after=after)
+    return [one for one in ids if one <= upto], edge if edge is not None and edge < upto else None
+
+
+def _ids(
+    conn: Connection, schema: str, search: Search, window: int, *, before: int | None = None, after: int | None = None
+) -> tuple[list[int], int | None]:
+    parameters = search.parameters() | {"whole": False}
+    answers = rows_sync(conn, schema, "list_jobs", **parameters, before=before, after=after, window=window, limit=None)
+    return [answer[2] for answer in answers if answer[2] is not None], answers[0][0]
+
+
+class PayloadStart(NamedTuple):
+    """How a payload begins. `text` is None if it is too large to read for a list."""
+
+    bytes: int
+    text: str | None
+    encrypted: bool
+
+
+def payload_starts(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, PayloadStart]:
+    """The first characters of the payloads of *ids*, as far as they are kept."""
+    found = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=_PAYLOAD_CHARS, most=_PAYLOAD_BYTES)
+    return {row[0]: PayloadStart(*row[1:]) for row in found}
+
+
+def now(conn: Connection, schema: str) -> int:
+    """The database's time, in seconds since 1970."""
+    return int(rows_sync(conn, schema, "whole_seconds")[0][0])
 
 
 class Running(NamedTuple):
@@ -198,7 +262,7 @@ def running(conn: Connection, schema: str, search: Search, *, limit: int) -> Run
     """
     lanes = max(1, lane_count(conn, schema))
     parameters = {
-        **{key: search.parameters()[key] for key in ("queue", "kind", "holds", "says", "written")},
+        **search.parameters(),
         "window": max(50, min(1000, _FRONT_ROWS // lanes)),
         "limit": limit,
     }

@@ -7,7 +7,9 @@
 --          statuses match. scheduled: if true, only queued jobs that are due later. queue, kind, failure: null matches any.
 --          holds: jsonb that the payload must contain. says: text in lower case that must occur in the payload;
 --          written: the same text as a JSON string writes it, if that differs; null matches any. window: at least 1.
---          limit: the most jobs returned.
+--          error: text that must occur in the last error. within_s: the job has ended, or else was added, at most so long
+--          before `at` (in seconds since 1970; null: now). Jobs that have ended after `at` do not match. Nor do those
+--          that have started after it, unless queued jobs match. limit: the most jobs returned. whole: false returns only ids.
 -- Returns  edge: the id up to which every table was read; null: all is read. looked: how many rows were read. Then the
 --          job: id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
 --          finished_at, reason, last_error, waits_for. There is at least one row; its id is null if no job matches.
@@ -26,13 +28,18 @@ seen as materialized (
            and (%(kind)s::text is null or x.kind = %(kind)s::text)
            and (%(failure)s::text is null or coalesce(%(failure)s::text = (
                     select f.failure from {schema}.failed_job f where f.job_id = x.id), false))
+           and (%(within_s)s::integer is null
+                or x.at >= coalesce(to_timestamp(%(at)s::bigint), now()) - make_interval(secs => %(within_s)s::integer))
+           and (%(at)s::bigint is null or x.entered_at is null or x.entered_at < to_timestamp(%(at)s::bigint + 1))
+           and (%(error)s::text is null or coalesce(strpos(lower(x.last_error), lower(%(error)s::text)) > 0, false))
            and (%(holds)s::jsonb is null or coalesce(x.payload @> %(holds)s::jsonb, false))
            and (%(says)s::text is null or coalesce(
                     strpos(lower(x.payload::text), %(says)s::text) > 0
                     or case when %(written)s::text is not null
                             then strpos(lower(x.payload::text), %(written)s::text) > 0 else false end, false)) as fits
       from (select j.id, 'job' as source, case when j.lease is null then 'queued' else 'running' end as status,
-                   coalesce(g.due_at, j.run_at) as due_at, j.queue, j.kind, j.payload
+                   coalesce(g.due_at, j.run_at) as due_at, j.queue, j.kind, j.payload, j.last_error, j.created_at as at,
+                   case when not %(queued)s::boolean then j.started_at end as entered_at
               from ((select * from {schema}.job
                       where %(living)s::boolean and %(after)s::bigint is null
                         and id <= coalesce(%(before)s::bigint - 1, 9223372036854775807)
@@ -43,7 +50,7 @@ seen as materialized (
               left join lateral (select g.due_at from {schema}.gated g
                                   where j.gated and g.job_id = j.id and g.gate is not null offset 0) g on true
             union all
-            select d.id, 'dead_letter', d.status, null, d.queue, d.kind, d.payload
+            select d.id, 'dead_letter', d.status, null, d.queue, d.kind, d.payload, d.last_error, d.finished_at, d.finished_at
               from ((select * from {schema}.dead_letter
                       where %(buried)s::boolean and %(after)s::bigint is null
                         and id <= coalesce(%(before)s::bigint - 1, 9223372036854775807)
@@ -52,7 +59,7 @@ seen as materialized (
                     (select * from {schema}.dead_letter where %(buried)s::boolean and id > %(after)s::bigint
                       order by id limit %(window)s::integer)) d
             union all
-            select h.id, 'history', 'done', null, h.queue, h.kind, h.payload
+            select h.id, 'history', 'done', null, h.queue, h.kind, h.payload, h.last_error, h.finished_at, h.finished_at
               from ((select * from {schema}.history
                       where %(done)s::boolean and %(after)s::bigint is null
                         and id <= coalesce(%(before)s::bigint - 1, 9223372036854775807)
@@ -64,8 +71,8 @@ edge as materialized (
     select (select max(read.last) from (select min(s.place) as last from seen s
                                          group by s.source having count(*) = %(window)s::integer) read) as place,
            (select count(*) from seen) as looked)
-select edge.place * direction.sign as edge, edge.looked,
-       j.id, j.status, j.queue, j.kind, j.priority, j.attempts, j.max_attempts, j.crashes, j.run_at, j.created_at,
+select edge.place * direction.sign as edge, edge.looked, found.place * direction.sign as id,
+       j.status, j.queue, j.kind, j.priority, j.attempts, j.max_attempts, j.crashes, j.run_at, j.created_at,
        j.started_at, j.finished_at, j.reason, left(j.last_error, 2000) as last_error, j.waits_for
   from edge
  cross join direction
@@ -73,8 +80,29 @@ select edge.place * direction.sign as edge, edge.looked,
        select s.place from seen s
         where s.fits and s.place >= coalesce(edge.place, s.place)
         order by s.place desc limit %(limit)s) found on true
-  left join lateral (select * from {schema}.jobs where id = found.place * direction.sign offset 0) j on true
+  left join lateral (select * from {schema}.jobs where %(whole)s::boolean and id = found.place * direction.sign offset 0) j on true
  order by found.place desc
+
+
+-- payload_starts: read how the payloads of some jobs begin.
+--
+-- Params   ids. chars: the most characters of each. most: a payload that takes more bytes of storage is not read.
+-- Returns  id, bytes of storage, the text (null: too large), and whether it is encrypted. No row if it is not kept.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+select named.id, j.bytes, left(j.payload::text, %(chars)s::integer),
+       case when jsonb_typeof(j.payload) = 'object'
+            then j.payload ?& '{key_id,encrypted}' and j.payload - 'key_id' - 'encrypted' = '{}' else false end
+  from unnest(%(ids)s::bigint[]) as named (id)
+ cross join lateral (select pg_column_size(x.payload) as bytes,
+                            case when pg_column_size(x.payload) <= %(most)s::integer then x.payload end as payload
+                       from {schema}.jobs x where x.id = named.id offset 0) j
+ where j.bytes is not null
+
+
+-- whole_seconds: read the database's clock.
+--
+-- Returns  the seconds since 1970, rounded down.
+select floor(extract(epoch from clock_timestamp()))::bigint
 
 
 -- named_jobs: read the kinds, queues and counts of queued and running jobs.
@@ -106,8 +134,8 @@ select s.name, s.expires_at, j.started_at,
 --
 -- No index has the running jobs, because claims must stay cheap. So this reads what workers have reported, and the
 -- first rows of each lane, where claimed rows are.
--- Params   window: how many of the first rows of each lane to read. queue, kind, holds, says, written: as in list_jobs.
---          limit: the most rows returned.
+-- Params   window: how many of the first rows of each lane to read. queue, kind, holds, says, written, error, within_s:
+--          as in list_jobs. limit: the most rows returned.
 -- Returns  looked: how many rows were read; then a job as in list_jobs. There is at least one row; its id is null if
 --          nothing runs.
 -- Locks    none.
@@ -139,6 +167,8 @@ select n.looked, j.id, j.status, j.queue, j.kind, j.priority, j.attempts, j.max_
         where j.lease is not null
           and (%(queue)s::text is null or j.queue = %(queue)s::text)
           and (%(kind)s::text is null or j.kind = %(kind)s::text)
+          and (%(within_s)s::integer is null or j.created_at >= now() - make_interval(secs => %(within_s)s::integer))
+          and (%(error)s::text is null or strpos(lower(j.last_error), lower(%(error)s::text)) > 0)
           and (%(holds)s::jsonb is null or j.payload @> %(holds)s::jsonb)
           and (%(says)s::text is null or strpos(lower(j.payload::text), %(says)s::text) > 0
                 or case when %(written)s::text is not null

@@ -23,6 +23,7 @@ from supervisor.runtime.formatting import count
 MOST_COUNTED: Final = 10_000
 """The most jobs that are counted per failure."""
 _MOST_KINDS: Final = 2_000
+_NUMBERS: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
 _ID: Final = re.compile("[0-9a-f]{12}")
 
 
@@ -86,19 +87,28 @@ def check_failure(name: str, failure: object) -> str:
     return failure
 
 
-def failures(conn: Connection, schema: str, *, limit: int) -> list[Failure]:
-    """The failures, the one that happened last first; at most *limit*."""
+def failures(
+    conn: Connection, schema: str, *, limit: int, text: str | None = None, within_s: int | None = None
+) -> list[Failure]:
+    """The failures with *text* that happened within *within_s* seconds, the latest first; at most *limit*."""
     with conn.transaction():
         conn.execute(PLANS)
-        return [Failure(*row) for row in rows_sync(conn, schema, "failures", **_limits(limit))]
+        return [Failure(*row) for row in rows_sync(conn, schema, "failures", **_parameters(limit, text, within_s))]
 
 
 async def failures_async(conn: AsyncConnection, schema: str, *, limit: int) -> list[Failure]:
     """Do what `failures` does, on an async connection."""
     async with conn.transaction():
         await conn.execute(PLANS)
-        return [Failure(*row) for row in await rows(conn, schema, "failures", **_limits(limit))]
+        return [Failure(*row) for row in await rows(conn, schema, "failures", **_parameters(limit, None, None))]
 
 
-def _limits(limit: int) -> dict[str, int]:
-    return {"most": MOST_COUNTED, "kinds": _MOST_KINDS, "limit": limit}
+def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str, object]:
+    return {
+        "most": MOST_COUNTED,
+        "kinds": _MOST_KINDS,
+        "limit": limit,
+        "text": text,
+        "numbers": _NUMBERS,
+        "within_s": within_s,
+    }

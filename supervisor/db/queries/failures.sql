@@ -1,10 +1,12 @@
 -- failures: list the kinds of failure, the one that happened last first.
 --
 -- Params   most: the limit of each count; a count of most means "or more". kinds: the most kinds of failure that are read.
---          limit: the most that are returned.
+--          limit: the most that are returned. within_s: only failures that happened within so many seconds. text: only
+--          those with it in "type: message place kind", in any case. Numbers in it match any number, unless it has nothing
+--          else. Null matches any. numbers: the pattern of a word with a digit.
 -- Returns  failure (its id), type, message, place, kind and id of the last job that failed so, the times of the first and
 --          the last failure, how many jobs are dead, how many were tried again, how many failed last within the last hour
---          and within the hour before, and how many kinds of failure there are.
+--          and within the hour before, and how many kinds of failure match.
 -- Locks    none.
 -- Index    failed_job_last, once per kind of failure, then failed_job_first and failed_job_dead. At most 4 * most entries
 --          per row returned.
@@ -18,6 +20,11 @@ latest as (
       from (select o.failure from one o where o.failure is not null limit %(kinds)s) o
      cross join lateral (select f.failure, f.type, f.message, f.place, f.kind, f.job_id, f.at
                            from {schema}.failed_job f where f.failure = o.failure order by f.at desc limit 1) l
+     cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind)) as words
+     where (%(within_s)s::integer is null or l.at >= now() - make_interval(secs => %(within_s)s::integer))
+       and (%(text)s::text is null or strpos(words, lower(%(text)s::text)) > 0
+            or strpos(regexp_replace(words, %(numbers)s::text, '#', 'g'),
+                      nullif(regexp_replace(lower(%(text)s::text), %(numbers)s::text, '#', 'g'), '#')) > 0)
      order by l.at desc limit %(limit)s)
 select l.failure, l.type, l.message, l.place, l.kind, l.job_id,
        (select f.first_at from {schema}.failed_job f where f.failure = l.failure order by f.first_at limit 1) as first_at, l.at,

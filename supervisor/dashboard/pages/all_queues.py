@@ -1,0 +1,49 @@
+"""Pauses or resumes all queues that match the search of the page Queues: GET names them, and POST does it.
+
+Always true: it is one transaction, which locks the queues in the order of their names.
+"""
+
+from collections.abc import Mapping
+
+from supervisor.dashboard import parameters
+from supervisor.dashboard.actions import Done
+from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.pages.queues import known, matching
+from supervisor.dashboard.render import Page
+from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.connections.dashboard_pool import Conn
+from supervisor.queues import pause_queue, resume_queue
+from supervisor.runtime.log import get_logger
+
+log = get_logger("dashboard")
+
+
+async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
+    """The page that names the queues which the command would change."""
+    if unknown := sorted(params.keys() - {"order", "q"}):
+        raise Refused(400, f"{unknown[0][:40]} is no filter. The only filter is q: text in the name of a queue.")
+    command, text = parameters.choice(params, "order", ("pause", "resume")), parameters.text(params, "q")
+    if command is None:
+        raise Refused(400, "order must be one of pause, resume")
+    depths, settings, _ = await known(answers)
+    paused = {name for name, one in settings.items() if one.paused_at}
+    names = {one.queue for one in matching(depths, text)}
+    data = {"order": command, "q": text, "queues": sorted(names - paused if command == "pause" else names & paused)}
+    return Page("all_queues.html", f"{command.capitalize()} all that match", data)
+
+
+async def carry_out(answers: SharedAnswers, params: Mapping[str, str], who: str) -> Done:
+    """Pause or resume the queues that match now."""
+    found = (await ask(answers, params)).data
+    command, names = found["order"], found["queues"]
+
+    def change(conn: Conn, schema: str) -> int:
+        if command == "pause":
+            return sum(pause_queue(conn, name, by=who, schema=schema) for name in names)
+        return sum(resume_queue(conn, name, schema=schema) for name in names)
+
+    changed = await answers.pool.command(change)
+    answers.forget()
+    for name in names:
+        log.info("dashboard.queue_order", order=command, queue=name)
+    return Done(f"{command}_all", done=changed)

@@ -1,0 +1,37 @@
+"""Reads the parameters of an address. Each function raises Refused, with the name, for a value that is not valid."""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from supervisor.dashboard.error_pages import Refused
+
+_LONGEST: Final = 1_000
+_BIGGEST: Final = 2**63 - 1
+
+
+def text(params: Mapping[str, str], name: str) -> str | None:
+    """A text, or None if it is empty."""
+    value = params.get(name, "").strip()
+    if "\0" in value:
+        raise Refused(400, f"{name} contains a NUL character, which no job can contain")
+    if len(value) > _LONGEST:
+        raise Refused(400, f"{name} has {len(value)} characters, but at most {_LONGEST} are allowed")
+    return value or None
+
+
+def choice(params: Mapping[str, str], name: str, choices: Collection[str]) -> str | None:
+    """One of *choices*, or None."""
+    value = params.get(name, "").strip().lower()
+    if value and value not in choices:
+        raise Refused(400, f"{name} must be one of {', '.join(choices)}")
+    return value or None
+
+
+def number(params: Mapping[str, str], name: str, what: str = "a job's id", most: int = _BIGGEST) -> int | None:
+    """A whole number from 0 to *most*, or None."""
+    value = params.get(name, "").strip()
+    if not value:
+        return None
+    if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > most:
+        raise Refused(400, f"{name} must be {what}")
+    return int(value)

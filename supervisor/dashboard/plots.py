@@ -1,0 +1,101 @@
+"""Turns the figures of the page Charts into shapes and labels. The template draws them as SVG.
+
+A plot is one unit wide for each period, and 100 high. The browser stretches it, so the labels are not part of it.
+"""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from math import ceil, floor, inf, log10
+from typing import Final, NamedTuple
+
+from supervisor.db.queries.run_stats import Stats, Times
+from supervisor.runtime.formatting import length
+
+_DAY_S: Final = 86_400
+_TICKS_S: Final = (300, 900, 7_200, 21_600, 2 * _DAY_S, 7 * _DAY_S)
+_MOST_TICKS: Final = 5
+_MOST_LEVELS: Final = 7
+_LEVELS_S: Final = (0.001, 0.01, 0.1, 1, 10, 60, 600, 3_600, 21_600, 2 * _DAY_S, 30 * _DAY_S)
+
+
+class Plot(NamedTuple):
+    """SVG paths by their class, the labelled levels (percent from the top), and the figures of each period in words."""
+
+    paths: dict[str, str]
+    levels: list[tuple[float, str]]
+    readings: list[str]
+
+
+def duration(seconds: float | None) -> str:
+    """A duration that may be far below a second."""
+    if seconds is None or seconds >= 0.9995:
+        return length(seconds).replace(".0 s", " s")
+    return f"{seconds * 1000:.0f} ms" if seconds >= 0.00095 else "< 1 ms"
+
+
+def within(times: Times, percent: int) -> str:
+    """The time that *percent* of the durations do not exceed, as exactly as the buckets know it."""
+    bound = times.within_s(percent)
+    if bound == inf:
+        return f"> {duration(_last_bound(times))}"
+    return "-" if bound is None else f"≤ {duration(bound)}"
+
+
+def _last_bound(times: Times) -> float:
+    return max(bound for bound in times.buckets if bound != inf)
+
+
+def ticks(first: int, seconds: int) -> list[tuple[float, str]]:
+    """Round times in a range, each with its place in percent from the left."""
+    step = next(step for step in _TICKS_S if seconds / step <= _MOST_TICKS)
+    form = "%b %d" if step >= _DAY_S else "%H:%M"
+    places = {at: round(100 * (at - first) / seconds, 1) for at in range(first + -first % step, first + seconds, step)}
+    return [(x, f"{datetime.fromtimestamp(at, UTC):{form}}") for at, x in places.items() if x < 96]
+
+
+def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
+    """Stacked bars: how many runs of each period had each of *ends*."""
+    counts = [{end: one.ends.get(end, 0) for end in ends} for one in periods]
+    half = max(1, ceil(max(sum(one.values()) for one in counts) / 2))
+    unit = 10 ** floor(log10(half))
+    top = 2 * ceil(half / unit) * unit
+    paths = dict.fromkeys(ends, "")
+    for x, one in enumerate(counts):
+        y = 100.0
+        for end, count in one.items():
+            if count:
+                height = max(0.8, 100 * count / top)  # a single run among thousands must be seen
+                paths[end] += f"M{x}.1 {y:.1f}v-{height:.1f}h.8v{height:.1f}z"
+                y -= height
+    readings = [", ".join(f"{n:,} {end}" for end, n in one.items() if n) or "none" for one in counts]
+    return Plot(paths, [(0, _short(top)), (50, _short(top // 2)), (100, "0")], readings)
+
+
+def _short(count: int) -> str:
+    return next((f"{count / size:g}{unit}" for size, unit in ((10**6, "M"), (10**3, "k")) if count >= size), str(count))
+
+
+def of_times(periods: Sequence[Times]) -> Plot:
+    """The mean as a line, before an area up to the bound of 95%. The scale is logarithmic."""
+    values = {
+        x: (mean, _last_bound(one) if bound == inf else bound)
+        for x, one in enumerate(periods)
+        if (mean := one.mean_s) is not None and (bound := one.within_s(95)) is not None
+    }
+    shown = [seconds for pair in values.values() for seconds in pair] or [1]
+    low = max((level for level in _LEVELS_S if level < min(shown)), default=_LEVELS_S[0])
+    high = min((level for level in _LEVELS_S if level >= max(shown)), default=_LEVELS_S[-1])
+
+    def y(seconds: float) -> float:
+        return round(100 * log10(high / min(high, max(low, seconds))) / log10(high / low), 1)
+
+    paths = {
+        "bound": "".join(f"M{x} 100V{y(bound)}h1V100z" for x, (_, bound) in values.items()),
+        "mean": "".join(f"{'L' if x - 1 in values else 'M'}{x}.4 {y(mean)}h.2" for x, (mean, _) in values.items()),
+    }
+    readings = [
+        f"mean {duration(one.mean_s)}, 95% {within(one, 95)}" if x in values else "none"
+        for x, one in enumerate(periods)
+    ]
+    levels = [(y(level), duration(level)) for level in reversed(_LEVELS_S) if low <= level <= high]
+    return Plot(paths, levels[:: ceil(len(levels) / _MOST_LEVELS)], readings)
