@@ -158,21 +158,20 @@ from supervisor import publish
 conn = psycopg.connect(sys.argv[1])
 conn.execute("select set_config('synchronous_commit', 'on', false)")
 conn.commit()
-print("ready", flush=True)
 for n in itertools.count():
     with conn.transaction():
         conn.execute("insert into effects (job_id, kind, attempt, pid) values (%s, 'row', 1, pg_backend_pid())", (n,))
         with conn.transaction():
             publish(conn, "t", {"n": n, "who": sys.argv[2]}, key="k")
+    if n == 0:
+        print("ready", flush=True)
 """
 
 
 def test_killed_callers_leave_an_event_exactly_where_they_left_a_row(db: Database) -> None:
     """B49: SIGKILL at any point between the row and the event, in a nested savepoint, splits neither from the other."""
-    rng, longest_s = random.Random(49), 0.02
+    rng = random.Random(49)
     for number in range(KILLS):
-        if number % 5 == 4 and db.value("select count(*) from effects") < number:
-            longest_s *= 1.5  # a busy machine: let them get further
         caller = subprocess.Popen(
             [sys.executable, "-c", _CALLER, db.conninfo, str(number)], stdout=subprocess.PIPE, text=True
         )
@@ -180,7 +179,7 @@ def test_killed_callers_leave_an_event_exactly_where_they_left_a_row(db: Databas
             assert caller.stdout is not None
             assert caller.stdout.readline() == "ready\n"
             with pytest.raises(subprocess.TimeoutExpired):
-                caller.wait(rng.uniform(0.0, longest_s))
+                caller.wait(rng.uniform(0.0, 0.02))
         finally:
             caller.send_signal(signal.SIGKILL)
             caller.communicate()
