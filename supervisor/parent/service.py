@@ -11,6 +11,7 @@ Elsewhere: what all groups use (common.py); signals (stop_requests.py); the last
 
 import asyncio
 import os
+import sys
 import time
 from typing import Final
 
@@ -199,7 +200,13 @@ class Parent:
 
     def _stop_for(self, error: HandlersFailed) -> None:
         if self._requests.failed is None:
-            log.error("handlers.failed", reason=str(error), traceback=error.traceback_text)
+            log.error(
+                "handlers.failed",
+                reason=str(error),
+                traceback=error.traceback_text,
+                remedy="correct the module, or name yours with --handlers or SUPERVISOR_HANDLERS; "
+                f"modules are found in the current directory and among the packages of {sys.prefix}",
+            )
             self._fail(exit_codes.CONFIG, error)
 
     def _stop_without_workers(self, reason: str) -> None:

@@ -88,10 +88,11 @@ def test_the_watchdog_restarts_a_service_that_hangs(manager: Manager, open_dir: 
     assert "in run_parent" in (open_dir / "log").read_text()
 
 
-def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager) -> None:
+def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager, open_dir: Path) -> None:
     edit(manager, "Environment=SUPERVISOR_HANDLERS=misspelt", "RestartSec=100")
     assert manager.control("start", RUN).returncode != 0
     assert manager.show(RUN, "ExecMainStatus") == "78"
+    assert "name yours with --handlers" in (open_dir / "log").read_text()
     assert "workers cannot start" in manager.show(RUN, "StatusText")
 
 
