@@ -25,7 +25,7 @@ from datetime import UTC, datetime
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 NAME: Final = "pg-supervisor"
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -68,9 +68,14 @@ def numbers(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]
 
 
+def project() -> dict[str, Any]:
+    """What pyproject.toml says of the package."""
+    return dict(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"])
+
+
 def current_version() -> str:
     """The version in pyproject.toml."""
-    return str(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"])
+    return str(project()["version"])
 
 
 def changes() -> str:
@@ -124,14 +129,16 @@ def local_index(folder: Path) -> Iterator[str]:
 
 
 def try_wheel(index: Path, place: Path, version: str) -> None:
-    """Install from *index* into the new environment *place*, and run the demo there."""
+    """Install from *index* into the new environment *place*, with all extras for users, and run jobs there."""
+    extras = ",".join(sorted(project()["optional-dependencies"].keys() - {"bench", "dev"}))
     run(*UV, "venv", "--no-project", "--python", sys.executable, place)
     with local_index(index) as address:
         # With this strategy, no other index is asked for a name that this one has.
         source = ("--index", address, "--index-strategy", "first-index")
-        run(*UV, "pip", "install", "--python", place, *source, f"{NAME}[dashboard,embedded]=={version}")
+        run(*UV, "pip", "install", "--python", place, *source, f"{NAME}[{extras}]=={version}")
     expect_version(version, place / "bin/supervisor")
-    run(place / "bin/supervisor", "demo")
+    run(place / "bin/supervisor", "files")
+    run(place / "bin/python", "scripts/smoke.py")
 
 
 def build_image(clone: Path, target: str, commit: str, version: str) -> str:
@@ -170,7 +177,7 @@ def release(version: str, helm: str, work: Path) -> None:
     print("building the chart, the source archive and the wheel", flush=True)
     build_chart(clone, made, version, helm)
     run(*UV, "build", "--no-create-gitignore", "--out-dir", made / "simple" / NAME, clone)
-    print("installing from a local index, and running the demo", flush=True)
+    print("installing from a local index, and running jobs", flush=True)
     try_wheel(made / "simple", work / "environment", version)
     print("building the images", flush=True)
     images = {f"{NAME}:{version}{end}": build_image(clone, target, commit, version) for target, end in IMAGES.items()}

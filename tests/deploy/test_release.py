@@ -69,7 +69,7 @@ if FULL:
         words = (VERSION, f"--helm={tool('helm')}")
         run("git", "rm", "supervisor/demo/steps.py", cwd=clone)
         run("git", "commit", "-m", "Break the demo", cwd=clone)
-        assert "supervisor demo` ended with code" in refusal(clone, *words)
+        assert "smoke.py` ended with code" in refusal(clone, *words)
         run("git", "revert", "--no-edit", "HEAD", cwd=clone)
 
         subprocess.run([sys.executable, clone / "scripts/release.py", *words], check=True)

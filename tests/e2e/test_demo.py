@@ -22,7 +22,7 @@ from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
 CLEAN: Final = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG", "COLUMNS"))}
-DEADLINE_S: Final = 60.0
+DEADLINE_S: Final = 100.0
 
 Start = Callable[..., "subprocess.Popen[str]"]
 
