@@ -37,7 +37,9 @@ def test_an_installation_is_whole_and_gets_extras_without_its_source(
     user, download = NewUser(tmp_path), tmp_path / "download"
     download.mkdir()
     given = (
-        shutil.copy(wheel(), download) if source == "wheel" else f"pg-supervisor @ git+file://{repository(download)}"
+        shutil.copy(wheel(), download)
+        if source == "wheel"
+        else f"pg-supervisor @ git+file://localhost{repository(download)}"
     )
     user.types(f"{INSTALL[tool]} '{given}'")
     shutil.rmtree(download)
