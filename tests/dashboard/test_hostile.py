@@ -65,13 +65,13 @@ def test_hostile_data_in_every_field_is_shown_as_text(db: Database, dashboard: S
 
 def test_hostile_addresses_are_shown_as_text(db: Database, dashboard: Start, browser: Browser) -> None:
     page = dashboard()
-    asked = {text: quote(text, safe="") for text in HOSTILE}
     for number, text in enumerate(HOSTILE, 1):
         _everywhere(db, text, number)
-        _harmless(browser, page, _addresses(asked[text]))
-        [found] = _harmless(browser, page, [f"/jobs?q={asked[text]}"])
+    for text in (*HOSTILE[:OPENED], "".join(HOSTILE)):
+        asked = quote(text, safe="")
+        found, *_ = _harmless(browser, page, [f"/jobs?q={asked}", *_addresses(asked)])
         assert found["searched"] == _visible(text)
-    _opened(browser, page, [path for text in HOSTILE[:OPENED] for path in _addresses(asked[text])])
+        _opened(browser, page, _addresses(asked)[:OPENED])
 
 
 def _addresses(asked: str) -> list[str]:

@@ -36,3 +36,12 @@ def test_a_job_at_a_gate_is_listed_with_its_gate_and_its_own_time_in_both_direct
             assert rows[job_id].run_at < datetime.now(UTC) + timedelta(minutes=1)
         assert rows[later].run_at < datetime.now(UTC) + timedelta(hours=2)
     assert listed(db, scheduled=True).keys() == {later}
+
+
+def test_a_list_reads_only_the_start_of_payloads_and_knows_encrypted_ones(db: Database) -> None:
+    long = added(db, ", jsonb_build_object('key_id', repeat('x', 500))")
+    sealed = added(db, ", jsonb_build_object('key_id', 'k', 'encrypted', 'AAAA')")
+    large = added(db, ", (select jsonb_object_agg(n, md5(n::text)) from generate_series(1, 1000) n)")
+    found = dashboard_sql.payload_starts(db.connect(), db.schema, [long, sealed, large, large + 1])
+    assert {job_id: one.encrypted for job_id, one in found.items()} == {long: False, sealed: True, large: False}
+    assert (len(found[long].text or ""), found[large].text) == (200, None)
