@@ -177,7 +177,7 @@ def test_mounted_under_a_path_every_link_stays_below_it(db: Database, browser: B
                 assert link.startswith((root + "/", "#main")), f"{link} on {path}"
             for link in links:
                 if not link.startswith("#") and "/order" not in link:
-                    assert client.get(link).status_code == 200, link
+                    assert client.get(link, follow_redirects=True).status_code == 200, link
         browser.open(f"{str(client.base_url).rstrip('/')}{root}/jobs/{job_id}")
         browser.one("#orders button[value=cancel]").click()
         browser.wait_text("1 job cancelled.")

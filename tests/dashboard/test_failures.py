@@ -88,12 +88,12 @@ def test_odd_commands_are_refused_and_read_only_shows_no_button(db: Database, da
 
 def test_failures_are_searched_by_text_and_time(db: Database, dashboard: Start) -> None:
     db.execute("select supervisor.note_failure(1, 's3.copy', 'S3Error: order 4711 is 100% gone', true)")
-    db.execute("select supervisor.note_failure(2, 'mail', 'Timeout: after 30 s', false)")
+    db.execute("select supervisor.note_failure(2, 'mail', 'Timeout: Übertrag ' || repeat('x', 300), false)")
     db.execute("update supervisor.failed_job set at = now() - interval '2 h' where job_id = 2")
     page = dashboard()
     for words, wanted in {
         "q=TIMEOUT": [2], "q=s3": [1], "q=S3Error:+order+99+is": [1], "q=503": [], "q=_": [],
-        "range=1h": [1], "range=6h": [1, 2], "range=1h&q=mail": [],
+        "range=1h": [1], "range=6h": [1, 2], "range=1h&q=mail": [], f"q=Übertrag+{'x' * 300}": [2],
     }.items():  # fmt: skip
         assert [one["job_id"] for one in page.json(f"/failures?{words}")["failures"]] == wanted, words
 

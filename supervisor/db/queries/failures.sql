@@ -20,11 +20,11 @@ latest as (
       from (select o.failure from one o where o.failure is not null limit %(kinds)s) o
      cross join lateral (select f.failure, f.type, f.message, f.place, f.kind, f.job_id, f.at
                            from {schema}.failed_job f where f.failure = o.failure order by f.at desc limit 1) l
-     cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind)) as words
+     cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind collate "default")) as words
      where (%(within_s)s::integer is null or l.at >= now() - make_interval(secs => %(within_s)s::integer))
        and (%(text)s::text is null or strpos(words, lower(%(text)s::text)) > 0
             or strpos(regexp_replace(words, %(numbers)s::text, '#', 'g'),
-                      nullif(regexp_replace(lower(%(text)s::text), %(numbers)s::text, '#', 'g'), '#')) > 0)
+                      nullif(left(regexp_replace(lower(%(text)s::text), %(numbers)s::text, '#', 'g'), 200), '#')) > 0)
      order by l.at desc limit %(limit)s)
 select l.failure, l.type, l.message, l.place, l.kind, l.job_id,
        (select f.first_at from {schema}.failed_job f where f.failure = l.failure order by f.first_at limit 1) as first_at, l.at,
