@@ -70,15 +70,14 @@ class Stack:
 
     def compose(self, *words: str, check: bool = True, timeout_s: float = _PATIENCE_S) -> str:
         """The output of a `docker compose` command; the test fails with all of it when it does."""
-        files = ["-f", "compose.yaml", *(["-f", str(self._change)] if self._change else [])]
-        done = self._run(["docker", "compose", *files, *words], timeout_s)
+        done = self._compose(words, timeout_s)
         if check:
             assert done.returncode == 0, f"compose {' '.join(words)}: {done.returncode}\n{done.stderr}\n{self.tail()}"
         return done.stdout
 
     def refused(self, *words: str) -> str:
         """What a `docker compose` command says that ends with another exit code than 0."""
-        done = self._run(["docker", "compose", "-f", "compose.yaml", *words], _PATIENCE_S)
+        done = self._compose(words, _PATIENCE_S)
         assert done.returncode != 0, f"compose {' '.join(words)} did not fail:\n{done.stderr}"
         return done.stderr
 
@@ -88,13 +87,21 @@ class Stack:
         assert done.returncode == 0, f"docker {' '.join(words)}: {done.returncode}\n{done.stderr}"
         return done.stdout
 
+    def _compose(self, words: tuple[str, ...], timeout_s: float) -> subprocess.CompletedProcess[str]:
+        files = ["-f", "compose.yaml", *(["-f", str(self._change)] if self._change else [])]
+        return self._run(["docker", "compose", *files, *words], timeout_s)
+
     def _run(self, command: list[str], timeout_s: float) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             command, cwd=self.checkout, env=self.env, capture_output=True, text=True, timeout=timeout_s
         )
 
-    def change(self, *, replicas: int, mounted: bool = True, **settings: object) -> None:
-        """Another fleet: its settings, and the handlers of tests/deploy mounted in place of the image's."""
+    def change(self, *, replicas: int, mounted: bool = True, deps: bool = False, **settings: object) -> None:
+        """Another fleet: its settings, and the handlers of tests/deploy mounted in place of the image's.
+
+        A replica has one worker unless *settings* say otherwise. With *deps*, the database and the migration take part.
+        """
+        settings = {"processes": 1} | settings
         service: dict[str, Any] = {
             "deploy": {"replicas": replicas},
             "environment": {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()},
@@ -103,7 +110,7 @@ class Stack:
             service["volumes"] = [f"./{HANDLERS}:/app/handlers:ro"]
         self._change = self.checkout / "change.yaml"
         self._change.write_text(json.dumps({"services": {"supervisor": service}}))
-        self.compose("up", "--detach", "--wait", "supervisor")
+        self.compose("up", "--detach", "--wait", *([] if deps else ["--no-deps"]), "supervisor")
         self.wait_ready(replicas)
 
     def close(self) -> None:
@@ -119,12 +126,21 @@ class Stack:
 
     def containers(self, service: str) -> list[str]:
         """Their ids, running or not."""
-        return self.compose("--profile", "*", "ps", "--all", "--quiet", service).split()
+        label = "--filter=label=com.docker.compose"
+        return self.docker(
+            "ps", "--all", "--quiet", f"{label}.project={self.name}", f"{label}.service={service}"
+        ).split()
 
     def inspect(self, container: str) -> dict[str, Any]:
         """All that the engine knows of a container."""
         [found] = json.loads(self.docker("inspect", container))
         return dict(found)
+
+    def log(self, container: str) -> str:
+        """Both streams of a container; the service logs to standard error."""
+        done = self._run(["docker", "logs", container], 60.0)
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
 
     def exec(self, container: str, *command: str) -> str:
         """The output of a program run in a container."""

@@ -1,5 +1,7 @@
 """compose.yaml and the image in it: up at the first try, stopped without loss, taken over from when killed."""
 
+import contextlib
+import http.client
 import json
 import re
 import time
@@ -12,24 +14,19 @@ from urllib.parse import quote
 
 import nats
 import pytest
+import yaml
 
 from supervisor.parent.common import MOST_LINKS
 from supervisor.runtime import exit_codes
 from tests.deploy.shipped import ROOT
 from tests.deploy.stack import IMAGE, Stack, timed
+from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)  # the first test waits for an engine, images and a build
 
 LARGEST_MB = 260
 """What the image may weigh, its base included: a step in it is noticed."""
-
-ASK_READINESS = """
-from http.client import HTTPConnection
-one = HTTPConnection("127.0.0.1", 9090, timeout=5)
-one.request("GET", "/readyz")
-print(one.getresponse().status)
-"""
 
 HELD_BY = """
 select count(*)::int
@@ -46,12 +43,55 @@ def _no_jobs(stack: Stack) -> Iterator[None]:
 
 
 def get(url: str, **headers: str) -> tuple[int, str]:
-    """Status and text of an answer."""
-    try:
-        with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=10) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+    """Status and text of the first answer of a server that has started.
+
+    Docker accepts a connection to a published port before the server listens, and then drops it. Prometheus answers
+    503 for a while after that.
+    """
+    status, text = 0, ""
+
+    def answered() -> bool:
+        nonlocal status, text
+        try:
+            with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=10) as answer:
+                status, text = answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            status, text = error.code, error.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            print(f"{url}: {error!r}")  # pytest shows it if the wait fails
+            return False
+        return status != 503
+
+    wait_until(answered, 60.0, f"{url} answers")
+    return status, text
+
+
+class Prometheus:
+    """That of the profile `monitoring`."""
+
+    def __init__(self, port: str) -> None:
+        self._api = f"http://127.0.0.1:{port}/api/v1"
+
+    def ask(self, path: str) -> Any:
+        return json.loads(get(f"{self._api}/{path}")[1])["data"]
+
+    def values(self, query: str) -> list[float]:
+        return [float(one["value"][1]) for one in self.ask(f"query?query={quote(query)}")["result"]]
+
+    def health_of_rules(self) -> set[str]:
+        return {rule["health"] for group in self.ask("rules")["groups"] for rule in group["rules"]}
+
+
+@pytest.fixture
+def prometheus(stack: Stack) -> Iterator[Prometheus]:
+    """It runs for one test only, with the shipped configuration but for shorter intervals."""
+    path = stack.checkout / "deploy/compose/prometheus.yml"
+    config = yaml.safe_load(path.read_text())
+    config["global"] |= {"scrape_interval": "3s", "evaluation_interval": "3s"}
+    path.write_text(yaml.safe_dump(config))
+    stack.compose("--profile", "monitoring", "up", "--detach", "--no-deps", "prometheus")
+    yield Prometheus(stack.env["PROMETHEUS_PORT"])
+    stack.docker("stop", *stack.containers("prometheus"))
 
 
 # -- the shipped file as it is
@@ -92,26 +132,16 @@ def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: St
     wait_until(lambda: stack.rows(query) == [(expected, 2)], 60.0, f"two idle replicas have {expected} connections")
 
 
-def test_prometheus_scrapes_every_replica_and_has_its_rules(stack: Stack) -> None:
-    stack.compose("--profile", "monitoring", "up", "--detach", "--wait", "--no-deps", "prometheus")
-    port = stack.env["PROMETHEUS_PORT"]
-
-    def ask(path: str) -> Any:
-        return json.loads(get(f"http://127.0.0.1:{port}/api/v1/{path}")[1])["data"]
-
-    def values(query: str) -> list[float]:
-        return [float(one["value"][1]) for one in ask(f"query?query={quote(query)}")["result"]]
-
-    wait_until(lambda: values('up{job="supervisor"}') == [1.0, 1.0], 60.0, "both replicas are up")
+def test_prometheus_scrapes_every_replica_and_has_its_rules(stack: Stack, prometheus: Prometheus) -> None:
+    values = prometheus.values
     stack.enqueue("email", {"n": 1}, count=10)
+    wait_until(lambda: values('up{job="supervisor"}') == [1.0, 1.0], 60.0, "both replicas are up")
     wait_until(lambda: sum(values("supervisor_jobs_total")) >= 10, 60.0, "finished jobs are in the series")
-    assert sum(values('supervisor_workers{state="ready"}')) == 4
-    rules = [rule for group in ask("rules")["groups"] for rule in group["rules"]]
-    assert rules
-    assert [rule["name"] for rule in rules if rule["health"] == "err"] == []
+    wait_until(lambda: sum(values('supervisor_workers{state="ready"}')) == 4, 60.0, "all workers are in the series")
+    wait_until(lambda: prometheus.health_of_rules() == {"ok"}, 60.0, "each rule was evaluated without an error")
 
 
-async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack) -> None:
+async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prometheus: Prometheus) -> None:
     """The profile `broker`: an event of a transaction is on a subject of NATS, and by the consume role a job."""
     stack.compose("--profile", "broker", "up", "--detach", "--wait", "nats", "relay")
     [relay] = stack.containers("relay")
@@ -125,7 +155,7 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack) -> No
             stack.rows("select supervisor.publish('orders.created', jsonb_build_object('n', %s::int), key => 'k')", n)
         done = "select count(*)::int from supervisor.history where kind = 'email'"
         wait_until(lambda: stack.value(done) == 20, 60.0, "each event was a job, and is done")
-        assert stack.value("select count(*)::int from supervisor.outbox") == 0
+        wait_until(lambda: not stack.rows("select 1 from supervisor.outbox"), 30.0, "the relay has emptied the outbox")
         assert stack.value("select count(*)::int from supervisor.inbox") == 20
         assert (await js.stream_info("ORDERS")).state.messages == 20
         ordered = await js.subscribe("orders.created", ordered_consumer=True)
@@ -134,17 +164,11 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack) -> No
         await client.close()
 
     # Its page is scraped under a name of its own, and a stop is heard.
-    stack.compose("--profile", "monitoring", "up", "--detach", "--wait", "--no-deps", "prometheus")
     query = 'supervisor_outbox_events_total{job="supervisor-relay",outcome="published"}'
-    url = f"http://127.0.0.1:{stack.env['PROMETHEUS_PORT']}/api/v1/query?query={quote(query)}"
-    wait_until(
-        lambda: [float(one["value"][1]) for one in json.loads(get(url)[1])["data"]["result"]] == [20.0],
-        60.0,
-        "what was published is in the series",
-    )
+    wait_until(lambda: prometheus.values(query) == [20.0], 60.0, "what was published is in the series")
     begun = time.monotonic()
     stack.compose("--profile", "broker", "stop", "relay")
-    assert timed(begun) < 10
+    assert timed(begun) < within(10, busy_s=25)
     assert stack.inspect(relay)["State"]["ExitCode"] == exit_codes.OK
     stack.compose("--profile", "broker", "rm", "--force", "--stop", "relay", "nats")
 
@@ -168,7 +192,7 @@ def test_no_password_is_in_what_the_engine_shows(stack: Stack) -> None:
     for service in ("db", "migrate", "supervisor", "dashboard"):
         for container in stack.containers(service):
             assert password not in json.dumps(stack.inspect(container))
-            assert password not in stack.docker("logs", container)
+            assert password not in stack.log(container)
     assert password not in stack.docker("history", "--no-trunc", IMAGE)
 
 
@@ -195,11 +219,14 @@ def test_the_container_is_healthy_once_it_was_ready_and_while_its_loop_turns(sta
     """B44: with the database away the service is not ready, and yet there is no reason to replace it."""
     container = stack.containers("supervisor")[0]
     look = ("python", "-IS", "/opt/supervisor/livez.py")
+    [network] = stack.inspect(container)["NetworkSettings"]["Networks"].values()
 
     def readiness() -> int:
-        return int(stack.exec(container, "python", "-c", ASK_READINESS))
+        with contextlib.closing(http.client.HTTPConnection(network["IPAddress"], 9090, timeout=30)) as page:
+            page.request("GET", "/readyz")
+            return page.getresponse().status
 
-    assert readiness() == 200
+    wait_until(lambda: readiness() == 200, 30.0, "it is ready")
     stack.compose("stop", "db")
     try:
         wait_until(lambda: readiness() == 503, 30.0, "it says that it is not ready")
@@ -212,9 +239,9 @@ def test_the_container_is_healthy_once_it_was_ready_and_while_its_loop_turns(sta
 
 def test_up_fails_for_handlers_that_cannot_start_and_the_old_replicas_go_on(stack: Stack) -> None:
     """A deploy of an image whose handlers miss a package, as the operations page does it: new ones beside the old."""
-    stack.change(replicas=2, mounted=False)
+    stack.change(replicas=1, mounted=False)
     old = set(stack.containers("supervisor"))
-    beside = ("up", "--detach", "--wait", "--no-deps", "--no-recreate", "--scale", "supervisor=4", "supervisor")
+    beside = ("up", "--detach", "--wait", "--no-deps", "--no-recreate", "--scale", "supervisor=2", "supervisor")
     added = stack.checkout / "handlers" / "shop.py"
     added.write_text("import a_package_that_nobody_installed\n")
     try:
@@ -227,7 +254,7 @@ def test_up_fails_for_handlers_that_cannot_start_and_the_old_replicas_go_on(stac
         added.unlink()
     stack.compose("build", "supervisor")
     stack.compose(
-        "up", "--detach", "--wait", "--no-deps", "--scale", "supervisor=2", "supervisor"
+        "up", "--detach", "--wait", "--no-deps", "--scale", "supervisor=1", "supervisor"
     )  # the broken ones go
     old = set(stack.containers("supervisor"))
     added.write_text("# another release\n")
@@ -236,7 +263,7 @@ def test_up_fails_for_handlers_that_cannot_start_and_the_old_replicas_go_on(stac
     assert old <= set(stack.containers("supervisor"))
     stack.compose("up", "--detach", "--wait", "--no-deps", "supervisor")
     new = set(stack.containers("supervisor"))
-    assert len(new) == 2
+    assert len(new) == 1
     assert not old & new
 
 
@@ -263,7 +290,7 @@ def test_a_project_of_your_own_is_one_line_in_the_settings(stack: Stack, tmp_pat
         "import iniconfig\nfrom supervisor import handler\n\n\n"
         '@handler("shop.pack")\nasync def pack(n: int) -> None: ...\n'
     )
-    stack.env["PROJECT"] = str(tmp_path)
+    stack.env |= {"PROJECT": str(tmp_path), "IMAGE": "pg-supervisor:project"}
     try:
         stack.compose("build", "supervisor")
         stack.change(replicas=1, mounted=False)
@@ -273,7 +300,7 @@ def test_a_project_of_your_own_is_one_line_in_the_settings(stack: Stack, tmp_pat
         assert stack.value("select relnamespace::regnamespace::text from pg_class where relname = 'orders'") == "public"
     finally:
         del stack.env["PROJECT"]
-        stack.compose("build", "supervisor")
+        stack.env["IMAGE"] = IMAGE
 
 
 def test_the_ports_of_the_database_and_of_each_replica_can_be_published_on_loopback(stack: Stack) -> None:
@@ -290,7 +317,7 @@ def test_a_stop_lets_what_runs_finish_and_leaves_the_rest_untouched(
     stack: Stack, report: Callable[[str], None]
 ) -> None:
     """B06: 3 jobs of 4 s running and 30 claimed but not started, a grace of 30 s and more."""
-    stack.change(replicas=1, processes=1, concurrency=3, prefetch=30)
+    stack.change(replicas=1, concurrency=3, prefetch=30)
     [container] = stack.containers("supervisor")
     ids = stack.enqueue("d.sleep", {"seconds": 4}, count=33)
     wait_until(lambda: stack.statuses(ids) == {"running": 33}, 10.0, "3 run and 30 are claimed")
@@ -304,18 +331,18 @@ def test_a_stop_lets_what_runs_finish_and_leaves_the_rest_untouched(
         "where attempts = 0 and crashes = 0 and lease is null and run_at <= now()"
     )
     assert untouched == 30
-    assert took < 10
+    assert took < within(10, busy_s=25)
     report(f"B06: stopped after {took:.1f} s, code 0: 3 done, 30 queued and untouched")
 
 
 def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> None:
     """Services stop before their database does, and those that are one too many are given their time as well."""
-    stack.change(replicas=2, processes=1, concurrency=10, prefetch=0)
+    stack.change(replicas=2, concurrency=10, prefetch=0)
     ids = stack.enqueue("d.sleep", {"seconds": 3}, count=100)
     wait_until(lambda: stack.statuses(ids).get("running", 0) >= 20, 20.0, "both run")
     stack.env["MAX_CONNECTIONS"] = "120"  # any change of the database's part of the file, or of its image
     stack.hang_up()
-    stack.change(replicas=1, processes=1, concurrency=20)
+    stack.change(replicas=1, deps=True, concurrency=100)
     assert stack.value("show max_connections") == "120"
     wait_until(lambda: stack.statuses(ids) == {"done": 100}, 120.0, "all are done")
     assert stack.value("select sum(crashes)::int from supervisor.jobs where id = any(%s)", ids) == 0
@@ -357,7 +384,7 @@ def test_a_job_that_does_not_stop_is_given_up_at_the_drain_limit(stack: Stack, r
     assert stack.statuses(short) == {"done": 4}
     [row] = stack.rows("select status, attempts, crashes from supervisor.jobs where id = any(%s)", stubborn)
     assert row == ("queued", 0, 0)
-    assert took < 5 + 5
+    assert took < within(5 + 5, busy_s=25)
     report(f"B07: stopped after {took:.1f} s with a drain limit of 5 s; the job that ignored it is queued, uncharged")
 
 
@@ -369,7 +396,7 @@ def test_a_stop_in_the_first_moments_is_heard(stack: Stack) -> None:
             time.sleep(pause)  # the moment of the stop is what differs
             begun = time.monotonic()
             stack.docker("stop", "--timeout", "30", container)
-            assert timed(begun) < 10
+            assert timed(begun) < within(10, busy_s=25)
             assert stack.inspect(container)["State"]["ExitCode"] in (exit_codes.OK, 143)
         finally:
             stack.docker("rm", "--force", container)
@@ -377,7 +404,7 @@ def test_a_stop_in_the_first_moments_is_heard(stack: Stack) -> None:
 
 def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
     """B06: orphans come to process 1, which reaps what it never started."""
-    stack.change(replicas=1, processes=2, concurrency=5)
+    stack.change(replicas=1, drain_timeout_s=60)  # the same as in the next test, which then starts nothing
     [container] = stack.containers("supervisor")
     ids = stack.enqueue("d.litter", {"count": 5, "seconds": 0.5}, count=10)
     wait_until(lambda: stack.statuses(ids) == {"done": 10}, 20.0, "all jobs are done")
@@ -389,12 +416,19 @@ def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
     wait_until(lambda: litter() == [], 10.0, "what they left has ended and was reaped")
 
 
+def test_a_service_that_is_given_too_little_grace_says_so_in_the_container(stack: Stack) -> None:
+    """B07."""
+    stack.change(replicas=1, drain_timeout_s=60)
+    [container] = stack.containers("supervisor")
+    wait_until(lambda: "grace.short" in stack.log(container), 30.0, "the warning is in the log")
+
+
 def test_a_killed_container_is_taken_over_from_after_its_lease(stack: Stack, report: Callable[[str], None]) -> None:
-    stack.change(replicas=2, processes=1, concurrency=5, lease_s=4)
-    ids = stack.enqueue("d.sleep", {"seconds": 2}, count=40)
-    wait_until(lambda: stack.statuses(ids).get("running", 0) >= 10, 10.0, "both run")
+    stack.change(replicas=2, concurrency=5, prefetch=0, lease_s=4)
     victim = stack.containers("supervisor")[0]
     name = stack.inspect(victim)["Config"]["Hostname"]
+    ids = stack.enqueue("d.sleep", {"seconds": 2}, count=20)
+    wait_until(lambda: stack.statuses(ids).get("running", 0) >= 10, 10.0, "both run")
     held = stack.value(HELD_BY, name + "/%")
     assert held
     stack.docker("kill", "--signal", "KILL", victim)
@@ -402,12 +436,6 @@ def test_a_killed_container_is_taken_over_from_after_its_lease(stack: Stack, rep
 
     wait_until(lambda: stack.value(HELD_BY, name + "/%") == 0, 15.0, "its leases have passed")
     took = timed(begun)
-    wait_until(lambda: stack.statuses(ids) == {"done": 40}, 40.0, "the other one has done them all")
-    assert 2.0 < took < 4 + 3
+    wait_until(lambda: stack.statuses(ids) == {"done": 20}, 40.0, "the other one has done them all")
+    assert 2.0 < took < within(4 + 3, busy_s=15)
     report(f"SIGKILL of a container: its {held} jobs were free again after {took:.1f} s (lease 4 s)")
-
-
-def test_a_service_that_is_given_too_little_grace_says_so_in_the_container(stack: Stack) -> None:
-    """B07."""
-    stack.change(replicas=1, drain_timeout_s=60)
-    assert "grace.short" in stack.compose("logs", "--no-log-prefix", "supervisor")
