@@ -1,219 +1,131 @@
-"""A rolling restart under load on a real cluster, measured: `python -m tests.deploy.k8s_rollout`.
+"""Rollouts under load on a real cluster: `python -m tests.deploy.k8s_rollout --kubeconfig FILE --image NAME:TAG`.
 
-    apply --> ready --> load at a steady rate ---------------------------------> all done --> verdict
-                              '-- rollout restart: each old pod is watched from its deletion to its end
+    --install helm        helm install -----> helm upgrade -----> helm rollback ---------> verdict
+    --install kustomize   kubectl apply -k -> rollout restart --> the chart takes over --> verdict
+                                            '------- jobs at a steady rate -------'
 
-Wanted: KUBECONFIG of a throw-away cluster, the images pg-supervisor (the tag of the small overlay) and postgres:18
-on its node, kubectl, and the Service's fixed address reachable from here (as it is on the node). A namespace
-`supervisor` that is there is deleted first and at the end.
+It needs `make deploy-tools`, and a test cluster that has or can pull the image and postgres:18. It works in a new
+namespace and deletes that at the end.
 
-Right: every job ran once (each run leaves a row of its own, committed at once), attempts 1 and crashes 0 each, and
-no old pod came near its grace. The last line is JSON; the exit code says whether it was right.
+Right: every job ran once (each run commits a row at its start) and is done, with one attempt and no crash. Each step
+replaced all pods, and each old pod had run jobs and logged the end of its drain. The last line is JSON; the exit code
+says whether it was right.
 """
 
 import argparse
+import contextlib
 import json
-import math
 import random
-import secrets
-import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import psycopg
-from psycopg.rows import tuple_row
 
-HERE: Final = Path(__file__).parent
-NAMESPACE: Final = "supervisor"
-ADDRESS: Final = "10.96.0.50"
-EFFECTS: Final = (
-    "create table effects (job_id bigint not null, pod text not null, at timestamptz default clock_timestamp())"
-)
+from tests.deploy.cluster import PATIENCE, Cluster
+from tests.deploy.shipped import tool
+from tests.support.waiting import wait_until
+
+EFFECTS: Final = "create table public.effects (job_id bigint not null, pod text not null)"
 Connection = psycopg.Connection[tuple[Any, ...]]
+Step = Callable[[], object]
 
 
-def kubectl(*words: str, text: str | None = None, check: bool = True) -> str:
-    """The output of kubectl in our namespace."""
-    done = subprocess.run(["kubectl", "-n", NAMESPACE, *words], input=text, capture_output=True, text=True)
-    if check and done.returncode:
-        sys.exit(f"kubectl {' '.join(words)}: {done.stderr}")
-    return done.stdout
+def load(conn: Connection, rate: float, lengths_s: tuple[float, float], ended: threading.Event) -> int:
+    """Add *rate* jobs a second until *ended*; returns their number."""
+    began, sent = time.monotonic(), 0
+    while not ended.wait(0.1):
+        due = int((time.monotonic() - began) * rate) - sent
+        if jobs := [{"kind": "d.note", "payload": {"seconds": random.uniform(*lengths_s)}} for _ in range(due)]:
+            conn.execute("select from supervisor.enqueue_many(%s::jsonb)", [json.dumps(jobs)])
+            sent += due
+    return sent
 
 
-def wait(fact: Any, seconds: float, what: str) -> Any:
-    """Wait for a fact, or end the run."""
-    deadline = time.monotonic() + seconds
-    while not (found := fact()):
-        if time.monotonic() > deadline:
-            sys.exit(f"not within {seconds:g} s: {what}\n{kubectl('get', 'pods')}")
-        time.sleep(0.2)
-    return found
+def drain_s(log: str) -> float | None:
+    """How long the drain in a pod's *log* took; None if the pod ended before it had drained and stopped."""
+    events = [json.loads(line) for line in log.splitlines() if line.startswith("{")]
+    at = {one["event"].removeprefix("supervisor."): datetime.fromisoformat(one["timestamp"]) for one in events}
+    if not {"draining", "drained", "stopped"} <= at.keys():
+        return None
+    return round((at["drained"] - at["draining"]).total_seconds(), 1)
 
 
-class Load:
-    """Jobs at a steady rate, from a thread of its own."""
-
-    def __init__(self, conn: Connection, rate: float, shortest_s: float, longest_s: float) -> None:
-        self.sent = 0
-        self._conn, self._rate = conn, rate
-        self._range = (shortest_s, longest_s)
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._ended.set()
-        self._thread.join()
-
-    def _run(self) -> None:
+def roll(cluster: Cluster, conn: Connection, step: Step) -> dict[str, Any]:
+    """Take a *step* that replaces the pods, as soon as each of them runs jobs."""
+    old = cluster.kubectl("get", "pods", "-l", "app.kubernetes.io/component=supervisor", "-o", "name").split()
+    busy = "select distinct 'pod/' || pod from effects"
+    wait_until(lambda: set(old) <= {pod for [pod] in conn.execute(busy)}, 120, "each pod runs jobs")
+    with ThreadPoolExecutor(len(old)) as readers, contextlib.ExitStack() as stack:
+        followers = [stack.enter_context(cluster.following("logs", "--follow", "--tail=1", pod)) for pod in old]
+        logs = [readers.submit(one.communicate) for one in followers]
         began = time.monotonic()
-        while not self._ended.wait(0.05):
-            due = int((time.monotonic() - began) * self._rate) - self.sent
-            jobs = [
-                {"kind": "d.note", "payload": {"seconds": round(random.uniform(*self._range), 2)}} for _ in range(due)
-            ]
-            if jobs:
-                self._conn.execute("select from supervisor.enqueue_many(%s::jsonb)", [json.dumps(jobs)])
-                self.sent += due
+        step()
+        cluster.kubectl("rollout", "status", "deployment/supervisor", PATIENCE)
+        took = time.monotonic() - began
+        cluster.kubectl("wait", "--for=delete", *old, PATIENCE)
+        return {"took_s": round(took, 1), "drains_s": [drain_s(log.result(60)[0]) for log in logs]}
 
 
-class Watch:
-    """When each pod was told to go, and when it was gone."""
-
-    def __init__(self) -> None:
-        self.told: dict[str, float] = {}
-        self.took: dict[str, float] = {}
-        self._process = subprocess.Popen(
-            [
-                *("kubectl", "-n", NAMESPACE, "get", "pods", "-l", "app.kubernetes.io/component=supervisor"),
-                *("--watch", "--output-watch-events", "-o", "json"),
-            ],
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        threading.Thread(target=self._run, daemon=True).start()
-
-    def _run(self) -> None:
-        assert self._process.stdout is not None
-        decoder, text = json.JSONDecoder(), ""
-        for line in self._process.stdout:
-            text += line
-            try:
-                event, end = decoder.raw_decode(text)
-            except json.JSONDecodeError:
-                continue
-            text = text[end:].lstrip()
-            self._seen(event["type"], event["object"])
-
-    def _seen(self, what: str, pod: dict[str, Any]) -> None:
-        name, now = pod["metadata"]["name"], time.monotonic()
-        if pod["metadata"].get("deletionTimestamp"):
-            self.told.setdefault(name, now)
-        ended = any(one.get("state", {}).get("terminated") for one in pod["status"].get("containerStatuses", []))
-        if name in self.told and (ended or what == "DELETED"):
-            self.took.setdefault(name, now - self.told[name])
-
-    def close(self) -> None:
-        self._process.terminate()
+def install(cluster: Cluster, how: str) -> dict[str, Step]:
+    """Install the service; returns the steps to take under load."""
+    if how == "helm":
+        cluster.apply_chart()
+        return {
+            "upgrade": partial(cluster.apply_chart, "--set=settings.SUPERVISOR_PREFETCH=30"),
+            "rollback": partial(cluster.helm, "rollback", "supervisor"),
+        }
+    cluster.apply_kustomization()
+    cluster.kubectl("rollout", "status", "deployment/supervisor", PATIENCE)
+    return {
+        "restart": partial(cluster.kubectl, "rollout", "restart", "deployment/supervisor"),
+        "takeover": partial(cluster.apply_chart, "--take-ownership", "--set=selectByInstance=false"),
+    }
 
 
-class Told:
-    """What an old pod says of its own end: its log, followed until it is gone."""
-
-    def __init__(self, pod: str) -> None:
-        self._process = subprocess.Popen(
-            ["kubectl", "-n", NAMESPACE, "logs", "--follow", "--tail", "1", pod], stdout=subprocess.PIPE, text=True
-        )
-
-    def seconds(self) -> dict[str, float]:
-        """From the hook's signal: until it has drained, until SIGTERM, until its last line; NaN for what is missing."""
-        said, _ = self._process.communicate(timeout=60)
-        at = {}
-        for line in said.splitlines():
-            event = json.loads(line)
-            at[event["event"]] = datetime.fromisoformat(event["timestamp"])
-        begun = at.get("supervisor.draining")
-        found = {}
-        for name in ("drained", "stopping", "stopped"):
-            ended = at.get(f"supervisor.{name}")
-            found[name] = round((ended - begun).total_seconds(), 1) if begun and ended else math.nan
-        return found
-
-
-def apply(password: str) -> None:
-    """Everything but the load."""
-    kubectl("delete", "namespace", NAMESPACE, "--ignore-not-found", "--wait", "--timeout=120s")
-    namespace = HERE.parents[1] / "deploy/kubernetes/overlays/small/namespace.yaml"
-    # The database's image starts as root; the shipped label would refuse it. The pods of the service keep to it.
-    text = namespace.read_text().replace("enforce: restricted", "enforce: privileged")
-    kubectl("apply", "-f", "-", text=text)
-    url = f"postgresql://supervisor:{password}@{ADDRESS}:5432/supervisor"
-    kubectl("create", "secret", "generic", "db", f"--from-literal=password={password}")
-    kubectl("create", "secret", "generic", "supervisor-database", f"--from-literal=url={url}")
-    kubectl("apply", "-f", str(HERE / "kubernetes" / "database.yaml"))
-    kubectl("rollout", "status", "deployment/db", "--timeout=300s")
-    kubectl("create", "configmap", "test-handlers", f"--from-file={HERE / 'handlers' / '__init__.py'}")
-    kustomized = subprocess.run(
-        ["kubectl", "kustomize", HERE / "kubernetes"], capture_output=True, text=True, check=True
-    )
-    kubectl("apply", "-f", "-", text=kustomized.stdout)
+def arguments() -> argparse.Namespace:
+    """The command line. No cluster is a default."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--kubeconfig", type=Path, required=True, help="its current context is the test cluster")
+    parser.add_argument("--image", required=True, help="the service's image, as NAME:TAG")
+    parser.add_argument("--install", choices=("helm", "kustomize"), default="helm")
+    parser.add_argument("--helm", help="another helm than that of `make deploy-tools`")
+    parser.add_argument("--rate", type=float, default=50, help="jobs a second")
+    parser.add_argument("--job", type=float, nargs=2, default=(0.5, 3.0), help="shortest and longest job, seconds")
+    parser.add_argument("--keep", action="store_true", help="leave the namespace there")
+    words = parser.parse_args()
+    if not words.kubeconfig.is_file():
+        parser.error(f"--kubeconfig: {words.kubeconfig} is not a file")
+    if ":" not in words.image.rpartition("/")[2]:
+        parser.error(f"--image: {words.image} has no tag")
+    return words
 
 
 def main() -> int:
-    """Apply, load, restart, judge."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rate", type=float, default=200, help="jobs a second")
-    parser.add_argument("--before", type=float, default=10, help="seconds of load before the restart")
-    parser.add_argument("--after", type=float, default=10, help="seconds of load after it")
-    parser.add_argument("--job", type=float, nargs=2, default=(0.5, 3.0), help="shortest and longest job, seconds")
-    parser.add_argument("--keep", action="store_true", help="leave everything there")
-    words = parser.parse_args()
-
-    password = secrets.token_hex(16)
-    apply(password)
-    kubectl("rollout", "status", "deployment/supervisor", "--timeout=300s")
-    conninfo = f"postgresql://supervisor:{password}@{ADDRESS}:5432/supervisor"
-    with psycopg.connect(conninfo, autocommit=True, row_factory=tuple_row) as conn:
+    """Install, load, roll, judge."""
+    words = arguments()
+    cluster = Cluster(words.kubeconfig, words.image, words.helm or tool("helm"))
+    print(f"namespace {cluster.namespace}", flush=True)
+    with cluster.prepared(keep=words.keep) as address, psycopg.connect(address, autocommit=True) as conn:
         conn.execute(EFFECTS)
-        with psycopg.connect(conninfo, autocommit=True, row_factory=tuple_row) as load_conn:
-            load = Load(load_conn, words.rate, *words.job)
-            watch = Watch()
-            load.start()
-            time.sleep(words.before)
-            old = kubectl("get", "pods", "-l", "app.kubernetes.io/component=supervisor", "-o", "name").split()
-            logs = [Told(pod) for pod in old]
-            began = time.monotonic()
-            kubectl("rollout", "restart", "deployment/supervisor")
-            kubectl("rollout", "status", "deployment/supervisor", "--timeout=300s")
-            rolled = time.monotonic() - began
-            wait(lambda: len(watch.took) >= len(old), 120, "all old pods are gone")
-            time.sleep(words.after)
-            load.stop()
-
-        def left() -> int:
-            row = conn.execute("select count(*)::int from supervisor.job").fetchone()
-            assert row is not None
-            return int(row[0])
-
-        wait(lambda: left() == 0, 120, "all jobs are done")
-        watch.close()
-        verdict = judge(conn, load.sent)
-    verdict |= {
-        "jobs": load.sent,
-        "rate_per_s": words.rate,
-        "rollout_s": round(rolled, 1),
-        "after_the_hooks_signal_s": [log.seconds() for log in logs],
-        "deletion_to_end_seen_s": sorted(round(took, 1) for took in watch.took.values()),
-    }
-    if not words.keep:
-        kubectl("delete", "namespace", NAMESPACE, "--wait=false")
-    print(json.dumps(verdict))
+        steps = install(cluster, words.install)
+        ended = threading.Event()
+        with ThreadPoolExecutor(1) as producer:
+            sent = producer.submit(load, conn, words.rate, words.job, ended)
+            try:
+                rolled = {name: roll(cluster, conn, step) for name, step in steps.items()}
+            finally:
+                ended.set()
+        wait_until(lambda: not conn.execute("select 1 from supervisor.job limit 1").fetchall(), 120, "no job is left")
+        verdict = judge(conn, sent.result())
+    verdict["right"] &= all(None not in step["drains_s"] for step in rolled.values())
+    print(json.dumps(verdict | rolled))
     return 0 if verdict["right"] else 1
 
 
@@ -229,6 +141,7 @@ def judge(conn: Connection, sent: int) -> dict[str, Any]:
     ).fetchall()
     return {
         "right": done == first_time == sent == runs[0] == runs[1] and crashes == 0,
+        "jobs": sent,
         "done": done,
         "attempts_1": first_time,
         "crashes": crashes,

@@ -4,11 +4,14 @@ Always true: a grace and the drain limit it goes with are read from the same ren
 would read them.
 """
 
+import functools
+import json
 import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -21,13 +24,15 @@ from tests.support.tools import missing
 
 ROOT: Final = Path(__file__).parents[2]
 KUBERNETES: Final = Path("deploy/kubernetes")
+CHART: Final = ROOT / "deploy/helm/pg-supervisor"
 OVERLAYS: Final = tuple(sorted(path.name for path in (ROOT / KUBERNETES / "overlays").iterdir()))
 COMPONENTS: Final = tuple(sorted(path.name for path in (ROOT / KUBERNETES / "components").iterdir()))
+VARIANTS: Final = (*OVERLAYS, *(f"small+{name}" for name in COMPONENTS))
 Manifest = dict[str, Any]
 
 
 def tool(name: str) -> str:
-    """The path of a program of requirements.txt."""
+    """The path of a program of `make deploy-tools`."""
     for place in (ROOT / ".venv-deploy" / "bin", Path(sys.executable).parent):
         if (place / name).exists():
             return str(place / name)
@@ -43,15 +48,47 @@ def run(*command: str | os.PathLike[str], **options: Any) -> str:
 
 def render(place: Path) -> list[Manifest]:
     """What `kubectl apply -k` would send for a kustomization."""
-    return [one for one in yaml.safe_load_all(run(tool("kubectl"), "kustomize", place)) if one]
+    return _documents(run(tool("kubectl"), "kustomize", place))
 
 
-def with_component(scratch: Path, component: str, root: Path = ROOT) -> Path:
+@functools.cache
+def kustomized(variant: str) -> list[Manifest]:
+    """One of VARIANTS. All tests share the result, so do not change it."""
+    overlay, _, component = variant.partition("+")
+    if not component:
+        return render(ROOT / KUBERNETES / "overlays" / overlay)
+    with tempfile.TemporaryDirectory() as scratch:
+        return render(_with_component(Path(scratch).resolve(), component))
+
+
+def chart(*words: str, release: str = "supervisor", place: Path = CHART, **values: object) -> list[Manifest]:
+    """What `helm install` would send, with more *words* on its command line and *values* in a file."""
+    command = (tool("helm"), "template", release, place, "--namespace=supervisor", "--values=-", *words)
+    return _documents(run(*command, input=json.dumps(values)))
+
+
+@functools.cache
+def full_chart() -> list[Manifest]:
+    """The chart with the options that kustomize has no component for. All tests share the result."""
+    rules = f"--set-file=monitoring.rules={ROOT}/deploy/prometheus/supervisor.rules.yml"
+    return chart(f"--values={ROOT}/tests/deploy/kubernetes/full-values.yaml", rules)
+
+
+def distinct(renderings: Iterable[list[Manifest]]) -> list[Manifest]:
+    """Each object once: most are the same in all variants."""
+    return list({json.dumps(one, sort_keys=True): one for manifests in renderings for one in manifests}.values())
+
+
+def _documents(text: str) -> list[Manifest]:
+    return [one for one in yaml.load_all(text, yaml.CSafeLoader) if one]
+
+
+def _with_component(scratch: Path, component: str) -> Path:
     """A kustomization of the small overlay and one component."""
     place = scratch / f"small-{component}"
     place.mkdir()
-    here = os.path.relpath(root / KUBERNETES, place)
-    small = yaml.safe_load((root / KUBERNETES / "overlays/small/kustomization.yaml").read_text())
+    here = os.path.relpath(ROOT / KUBERNETES, place)
+    small = yaml.safe_load((ROOT / KUBERNETES / "overlays/small/kustomization.yaml").read_text())
     document = {
         "apiVersion": "kustomize.config.k8s.io/v1beta1",
         "kind": "Kustomization",
@@ -110,7 +147,8 @@ def stop_of_manifests(where: str, manifests: list[Manifest]) -> Stop:
     assert container["lifecycle"]["preStop"]["exec"]["command"] == ["supervisor", "drain", "--wait"]
     settings: dict[str, str] = {}
     for source in container["envFrom"]:
-        settings |= of_kind(manifests, "ConfigMap", source["configMapRef"]["name"])["data"]
+        if "configMapRef" in source:
+            settings |= of_kind(manifests, "ConfigMap", source["configMapRef"]["name"])["data"]
     settings |= {one["name"]: one["value"] for one in container["env"] if "value" in one}
     return _stop(where, float(pod["terminationGracePeriodSeconds"]), settings)
 

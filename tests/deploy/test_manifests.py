@@ -1,5 +1,6 @@
-"""The Kubernetes manifests: valid, safe, and consistent with the service that they run."""
+"""What kustomize and the chart render: valid, safe, and consistent with the service that they run."""
 
+import json
 import shutil
 from pathlib import Path
 from typing import Any
@@ -11,38 +12,40 @@ from supervisor.runtime import stop_budget
 from supervisor.runtime.stop_budget import needed_s
 from supervisor.settings import unknown_variables, variable
 from tests.deploy import shipped
-from tests.deploy.shipped import COMPONENTS, KUBERNETES, OVERLAYS, ROOT, Manifest, of_kind, render
+from tests.deploy.shipped import KUBERNETES, OVERLAYS, ROOT, VARIANTS, Manifest, kustomized, of_kind, render
 from tests.support.database import Database
 
-# Kinds that come with operators; Kubernetes itself has no schema for them.
 RELAY = "supervisor-relay"
-CUSTOM = {"PodMonitor", "ServiceMonitor", "ScaledObject", "TriggerAuthentication"}
+# Kinds that come with operators; Kubernetes itself has no schema for them.
+CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "ScaledObject", "TriggerAuthentication"}
+VERSIONS = ("1.30", "1.31", "1.32", "1.33", "1.34", "1.35", "1.37")
 
 
-@pytest.fixture(params=[*OVERLAYS, *(f"small+{name}" for name in COMPONENTS)])
-def manifests(request: pytest.FixtureRequest, tmp_path: Path) -> list[Manifest]:
-    overlay, _, component = request.param.partition("+")
-    if component:
-        return render(shipped.with_component(tmp_path, component))
-    return render(ROOT / KUBERNETES / "overlays" / overlay)
+@pytest.fixture(params=[*VARIANTS, "chart"])
+def manifests(request: pytest.FixtureRequest) -> list[Manifest]:
+    return shipped.full_chart() if request.param == "chart" else kustomized(request.param)
 
 
-def test_each_overlay_and_component_is_valid(manifests: list[Manifest], tmp_path: Path) -> None:
-    standard = [one for one in manifests if one["kind"] not in CUSTOM]
+@pytest.mark.parametrize("version", VERSIONS)
+def test_each_object_fits_the_schema_of_kubernetes(version: str, tmp_path: Path) -> None:
+    objects = shipped.distinct([shipped.full_chart(), *map(kustomized, VARIANTS)])
+    standard = [one for one in objects if one["kind"] not in CUSTOM]
     page = tmp_path / "rendered.yaml"
-    page.write_text(yaml.safe_dump_all(standard))
-    shipped.run(shipped.tool("kubernetes-validate"), "--strict", "--quiet", "-k", "1.37", page)
+    page.write_text("\n---\n".join(map(json.dumps, standard)))
+    said = shipped.run(shipped.tool("kubernetes-validate"), "--strict", "-k", version, page)
+    # An unknown kind or API version is only a warning to the tool.
+    assert said.count(f"against version {version}") == len(standard), said
+
+
+def test_no_two_objects_have_one_name(manifests: list[Manifest]) -> None:
     names = [(one["kind"], one["metadata"]["name"]) for one in manifests]
     assert len(names) == len(set(names))
 
 
 def test_checkov_finds_nothing_that_is_not_excused(tmp_path: Path) -> None:
-    for overlay in OVERLAYS:
-        text = yaml.safe_dump_all(render(ROOT / KUBERNETES / "overlays" / overlay))
-        (tmp_path / f"{overlay}.yaml").write_text(text)
-    for component in COMPONENTS:
-        text = yaml.safe_dump_all(render(shipped.with_component(tmp_path, component)))
-        (tmp_path / f"{component}.yaml").write_text(text)
+    objects = shipped.distinct([shipped.chart(), *map(kustomized, VARIANTS)])
+    for number, one in enumerate(objects):
+        (tmp_path / f"{number}.yaml").write_text(yaml.safe_dump(one))
     shutil.copy(ROOT / "Dockerfile", tmp_path)
     said = shipped.run(shipped.tool("checkov"), "--config-file", ROOT / "deploy" / "checkov.yaml", "-d", tmp_path)
     assert "Passed checks" in said
@@ -66,11 +69,11 @@ def test_each_probe_asks_the_right_question(manifests: list[Manifest]) -> None:
     assert ready["periodSeconds"] * ready["failureThreshold"] + ready["timeoutSeconds"] <= 10
 
 
-def test_the_relay_is_off_until_its_component_turns_it_on(tmp_path: Path) -> None:
+def test_the_relay_is_off_until_its_component_turns_it_on() -> None:
     """Without a broker there is nothing to wait for; with one, relays share the work and one may go."""
     for overlay in OVERLAYS:
-        assert of_kind(render(ROOT / KUBERNETES / "overlays" / overlay), "Deployment", RELAY)["spec"]["replicas"] == 0
-    manifests = render(shipped.with_component(tmp_path, "relay"))
+        assert of_kind(kustomized(overlay), "Deployment", RELAY)["spec"]["replicas"] == 0
+    manifests = kustomized("small+relay")
     assert of_kind(manifests, "Deployment", RELAY)["spec"]["replicas"] == 2
     assert of_kind(manifests, "PodDisruptionBudget", RELAY)["spec"]["maxUnavailable"] == 1
     policy = of_kind(manifests, "NetworkPolicy", "supervisor-broker")["spec"]
@@ -99,7 +102,9 @@ def test_argo_cd_migrates_with_what_the_job_needs_and_before_pods_are_counted(ma
     }
     job = waves["Job", "supervisor-migrate"]
     needed = {name for name, wave in waves.items() if wave <= job}
-    assert {"Namespace", "ServiceAccount", "ConfigMap", "NetworkPolicy"} <= {kind for kind, _ in needed}
+    assert {
+        name for name in waves if name[0] in {"Namespace", "ServiceAccount", "ConfigMap", "NetworkPolicy"}
+    } <= needed
     # These are unhealthy as long as there are no pods, which need the schema.
     counting = {"Deployment", "PodDisruptionBudget", "HorizontalPodAutoscaler", "ScaledObject"}
     assert not counting & {kind for kind, _ in needed}
@@ -175,8 +180,8 @@ def test_a_drain_limit_above_the_grace_does_not_pass_the_check(overlay: str, tmp
     assert f"to {needed_s(100):g}" in problem
 
 
-def test_the_query_of_the_scaler_is_the_age_of_the_oldest_due_job(db: Database, tmp_path: Path) -> None:
-    scaler = of_kind(render(shipped.with_component(tmp_path, "scale-keda-postgres")), "ScaledObject")
+def test_the_query_of_the_scaler_is_the_age_of_the_oldest_due_job(db: Database) -> None:
+    scaler = of_kind(kustomized("small+scale-keda-postgres"), "ScaledObject")
     [trigger] = scaler["spec"]["triggers"]
     query = trigger["metadata"]["query"]
     assert db.value(query) == 0

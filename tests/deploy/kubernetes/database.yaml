@@ -1,11 +1,9 @@
-# A PostgreSQL that is gone with its pod. The address is fixed, since such a cluster may have no DNS.
+# A PostgreSQL that is gone with its pod.
 apiVersion: v1
 kind: Service
 metadata:
   name: db
-  namespace: supervisor
 spec:
-  clusterIP: 10.96.0.50
   selector: {app: db}
   ports:
     - port: 5432
@@ -14,7 +12,6 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: db
-  namespace: supervisor
 spec:
   selector:
     matchLabels: {app: db}
@@ -37,4 +34,5 @@ spec:
           readinessProbe:
             exec:
               command: [pg_isready, --quiet, --host=127.0.0.1, --username=supervisor]
-            periodSeconds: 1
+            periodSeconds: 3
+            timeoutSeconds: 10

@@ -1,27 +1,23 @@
-# The small overlay on a one-node test cluster as old as Kubernetes 1.20, with a database beside it: for k8s_rollout.py.
+# The base for k8s_rollout.py, on a test cluster as old as Kubernetes 1.20.
 #
-# What differs from what is shipped: the PodDisruptionBudget's API version of that time, sizes, and handlers that are
+# What differs from what is shipped: no PodDisruptionBudget (1.20 has no policy/v1), sizes, and handlers that are
 # mounted (the ConfigMap test-handlers, made by the script).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
-  - ../../../deploy/kubernetes/overlays/small
-  - database.yaml
+  - ../../../deploy/kubernetes/base
 configMapGenerator:
   - name: supervisor-settings
-    namespace: supervisor
     behavior: merge
     literals:
       - SUPERVISOR_CONCURRENCY=200
       - SUPERVISOR_PREFETCH=20
 patches:
-  - target: {kind: PodDisruptionBudget}
-    patch: |-
-      - op: replace
-        path: /apiVersion
-        value: policy/v1beta1
-      - op: remove
-        path: /spec/unhealthyPodEvictionPolicy
+  - patch: |-
+      $patch: delete
+      apiVersion: policy/v1
+      kind: PodDisruptionBudget
+      metadata: {name: supervisor}
   - target: {kind: Deployment, name: supervisor}
     patch: |-
       - op: add

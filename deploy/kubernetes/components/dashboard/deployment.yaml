@@ -70,6 +70,11 @@ spec:
           ports:
             - name: http
               containerPort: 9180
+          startupProbe:
+            httpGet: {path: /login, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 60
           livenessProbe:
             httpGet: {path: /login, port: http}
             periodSeconds: 10

@@ -42,7 +42,7 @@ spec:
         name: supervisor-database
       metadata:
         # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
-        query: >-
+        query: |-
           select coalesce(max(extract(epoch from clock_timestamp() - due.run_at)), 0)::float8
           from "supervisor".lane l
           cross join lateral (

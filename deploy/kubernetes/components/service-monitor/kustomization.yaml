@@ -1,8 +1,9 @@
 # Scraping by the Prometheus operator, by the Service. Needs its CRDs.
 #
-# kube-prometheus-stack looks only for monitors with the label `release` and the name of its own release. Add to the overlay:
+# kube-prometheus-stack only finds monitors whose label `release` is the name of its Helm release. If that name is not
+# kube-prometheus-stack, add to the overlay:
 #   labels:
-#     - pairs: {release: kube-prometheus-stack}
+#     - pairs: {release: NAME}
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

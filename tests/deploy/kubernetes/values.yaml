@@ -1,0 +1,8 @@
+# The chart for k8s_rollout.py, on a test cluster as old as Kubernetes 1.20, which has no policy/v1.
+podDisruptionBudget: {enabled: false}
+dashboard: {enabled: true}
+settings:
+  SUPERVISOR_CONCURRENCY: 200
+  SUPERVISOR_PREFETCH: 20
+volumes: [{name: handlers, configMap: {name: test-handlers}}]
+volumeMounts: [{name: handlers, mountPath: /app/handlers, readOnly: true}]

@@ -1,0 +1,195 @@
+"""The Helm chart: the same objects as kustomize, and what only a chart has. test_manifests.py checks both alike."""
+
+import copy
+import math
+import re
+import shutil
+import tomllib
+from pathlib import Path
+
+import pytest
+import yaml
+
+from deploy.kubernetes import generate
+from supervisor.runtime.stop_budget import needed_s
+from tests.deploy import shipped
+from tests.deploy.shipped import CHART, ROOT, VARIANTS, Manifest, chart, full_chart, kustomized, of_kind, tool
+
+MIGRATE = "supervisor-migrate"
+ONLY_HELM = ("helm.sh/", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "checksum/settings")
+
+
+def pods(manifests: list[Manifest]) -> dict[str, Manifest]:
+    """The template of each Deployment and Job, by its name."""
+    return {one["metadata"]["name"]: one["spec"]["template"] for one in manifests if "template" in one.get("spec", {})}
+
+
+def variables(pod: Manifest) -> dict[str, str | None]:
+    return {one["name"]: one.get("value") for one in pod["spec"]["containers"][0]["env"]}
+
+
+def hooks(manifests: list[Manifest]) -> list[Manifest]:
+    return [one for one in manifests if "helm.sh/hook" in one["metadata"].get("annotations", {})]
+
+
+def comparable(manifests: list[Manifest]) -> dict[tuple[str, str], object]:
+    """The objects without the differences that docs/helm.md lists."""
+
+    def plain(part: object) -> object:
+        if isinstance(part, dict):
+            return {key: plain(value) for key, value in part.items() if not key.startswith(ONLY_HELM)}
+        return [plain(one) for one in part] if isinstance(part, list) else part
+
+    manifests = copy.deepcopy(manifests)
+    for pod in pods(manifests).values():
+        pod["spec"]["serviceAccountName"] = pod["spec"]["serviceAccountName"].removesuffix("-migrate")
+        for source in pod["spec"]["containers"][0].get("envFrom", []):
+            source["configMapRef"] = of_kind(manifests, "ConfigMap", source["configMapRef"]["name"])["data"]
+    copies = [one for one in hooks(manifests) if one["kind"] != "Job"]
+    kept = [one for one in manifests if one not in copies and one["kind"] != "Namespace"]
+    of_kind(kept, "ConfigMap")["metadata"]["name"] = "supervisor-settings"
+    return {(one["kind"], one["metadata"]["name"]): plain(one) for one in kept}
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_chart_and_kustomize_render_the_same_objects(variant: str) -> None:
+    overlay, _, component = variant.partition("+")
+    words = [] if overlay == "small" else [f"--values={CHART}/values-{overlay}.yaml"]
+    words += [f"--set={generate.SWITCHES[component]}"] if component else []
+    assert comparable(chart(*words)) == comparable(kustomized(variant))
+
+
+def test_the_files_of_kustomize_are_those_that_the_chart_generates() -> None:
+    paths = [*generate.HERE.glob("base/*"), *generate.HERE.glob("components/*/*")]
+    found = {path: path.read_text(encoding="utf-8") for path in paths if path.name != "kustomization.yaml"}
+    assert found == generate.files(tool("helm")), "change the chart, then run `make manifests`"
+
+
+def test_deployments_keep_the_names_and_selectors_of_the_first_release() -> None:
+    """Kubernetes refuses a changed selector: in an upgrade by kustomize, and when the chart takes over."""
+    names = {"supervisor": "supervisor", "supervisor-relay": "relay", "supervisor-dashboard": "dashboard"}
+    for manifests in (kustomized("production"), chart(selectByInstance=False, dashboard={"enabled": True})):
+        for name, component in names.items():
+            selector = of_kind(manifests, "Deployment", name)["spec"]["selector"]["matchLabels"]
+            assert selector == {"app.kubernetes.io/name": "pg-supervisor", "app.kubernetes.io/component": component}
+
+
+@pytest.mark.parametrize("values", [CHART / "values.yaml", ROOT / "tests/deploy/kubernetes/full-values.yaml"])
+def test_helm_lint_finds_nothing(values: Path) -> None:
+    shipped.run(tool("helm"), "lint", "--strict", CHART, "--values", values)
+
+
+def test_the_chart_has_the_version_of_the_package() -> None:
+    about = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert about["version"] == about["appVersion"] == project["version"]
+
+
+def test_the_migration_needs_nothing_that_helm_creates_after_it() -> None:
+    early = hooks(full_chart())
+    pod = pods(early)[MIGRATE]["spec"]
+    account = of_kind(early, "ServiceAccount", pod["serviceAccountName"])
+    settings = of_kind(early, "ConfigMap", pod["containers"][0]["envFrom"][-1]["configMapRef"]["name"])
+    for one in (account, settings, of_kind(early, "NetworkPolicy")):
+        assert int(one["metadata"]["annotations"]["helm.sh/hook-weight"]) < 0
+    for one in early:
+        assert one["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
+        assert one["metadata"]["annotations"]["argocd.argoproj.io/hook"] == "Sync"
+    assert account["metadata"]["annotations"]["example.com/role"] == "jobs"
+
+
+def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
+    other = chart(f"--values={ROOT}/tests/deploy/kubernetes/full-values.yaml", release="mail")
+    for one in other:
+        assert one["metadata"]["name"].startswith("mail-supervisor")
+        spec = one.get("spec", {})
+        if selector := spec.get("selector", spec.get("podSelector")):
+            wanted = selector.get("matchLabels", selector).items()
+            assert not [pod for pod in pods(full_chart()).values() if wanted <= pod["metadata"]["labels"].items()]
+    assert of_kind(other, "HorizontalPodAutoscaler")["spec"]["scaleTargetRef"]["name"] == "mail-supervisor"
+
+
+def test_settings_arrive_as_written_and_a_change_replaces_the_pods() -> None:
+    text = 'a: "b" # {{ .c }}\n$(HOME)'
+    given = {"MAX_JOBS": 10_000_000, "DASHBOARD_READ_ONLY": False, "QUEUES": text, "PROCESSES": None, "SCHEMA": "user"}
+    manifests = chart(
+        "--set=dashboard.enabled=true,autoscaling.scaler=keda-postgres",
+        settings={f"SUPERVISOR_{name}": value for name, value in given.items()},
+    )
+    data = of_kind(manifests, "ConfigMap", "supervisor-settings")["data"]
+    assert [data.get(f"SUPERVISOR_{name}") for name in given] == ["10000000", "false", text, None, "user"]
+    dashboard = variables(pods(manifests)["supervisor-dashboard"])
+    assert (dashboard["SUPERVISOR_SCHEMA"], dashboard["SUPERVISOR_QUEUES"]) == ("user", text.replace("$", "$$"))
+    [trigger] = of_kind(manifests, "ScaledObject")["spec"]["triggers"]
+    assert re.findall(r"from (\S+)\.(?:lane|job)", trigger["metadata"]["query"]) == ['"user"', '"user"']
+    for name, before in pods(chart()).items():
+        assert pods(manifests)[name] != before
+
+
+def test_each_part_may_have_its_own_login_to_the_database() -> None:
+    found = {
+        name: (pod["spec"]["volumes"][0]["secret"]["secretName"], variables(pod)["SUPERVISOR_DATABASE_URL_FILE"])
+        for name, pod in pods(full_chart()).items()
+    }
+    assert found == {
+        "supervisor": ("shop-app", "/run/secrets/supervisor/uri"),
+        "supervisor-relay": ("shop-app", "/run/secrets/supervisor/uri"),
+        "supervisor-dashboard": ("2024", "/run/secrets/supervisor/operator"),
+        MIGRATE: ("shop-owner", "/run/secrets/supervisor/uri"),
+    }
+
+
+def test_monitors_and_rules_have_the_label_of_kube_prometheus_stack() -> None:
+    found = [one for one in full_chart() + kustomized("production") if one["apiVersion"].startswith("monitoring.")]
+    assert [one["metadata"]["labels"]["release"] for one in found] == ["kube-prometheus-stack"] * 5
+    rules = yaml.safe_load((ROOT / "deploy/prometheus/supervisor.rules.yml").read_text())
+    assert of_kind(found, "PrometheusRule")["spec"] == rules
+
+
+def test_it_is_a_subchart_and_its_optional_parts_can_be_left_out(tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "charts" / CHART.name)
+    (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+    off = [
+        f"--set=pg-supervisor.{part}.enabled=false" for part in ("migration", "networkPolicy", "podDisruptionBudget")
+    ]
+    manifests = chart(*off, "--set=pg-supervisor.serviceAccount.existing=shop", release="shop", place=tmp_path)
+    assert {one["kind"] for one in manifests} == {"ConfigMap", "Deployment", "Service"}
+    assert pods(manifests)["shop-supervisor"]["spec"]["serviceAccountName"] == "shop"
+
+
+@pytest.mark.parametrize("drain_s", [100.5, 100.6])
+def test_the_shortest_grace_that_passes_is_that_of_the_service(drain_s: float) -> None:
+    """B07."""
+    settings, least = {"SUPERVISOR_DRAIN_TIMEOUT_S": drain_s}, math.ceil(needed_s(drain_s))
+    stop = shipped.stop_of_manifests("chart", chart(settings=settings, terminationGracePeriodSeconds=least))
+    assert (stop.grace_s, list(stop.problems())) == (least, [])
+    with pytest.raises(AssertionError, match=f"Raise it to {least}"):
+        chart(settings=settings, terminationGracePeriodSeconds=least - 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ("replicaCount=3", "replicaCount"),
+        ("image.repository=shop:1.0", "repository"),
+        ("autoscaling.scaler=keda", "keda-postgres"),
+        ("autoscaling.minReplicas=11", "above autoscaling.maxReplicas"),
+        ("settings.SUPERVISOR_DRAIN_TIMEOUT_S=5m", "SUPERVISOR_DRAIN_TIMEOUT_S"),
+        ("settings.SUPERVISOR_DATABASE_URL=postgresql://db", "name that in database.secret"),
+        ("env[0].name=SUPERVISOR_DRAIN_TIMEOUT_S", "from env to settings"),
+        (r"podLabels.app\.kubernetes\.io/name=shop", "from podLabels"),
+        ("fullnameOverride=" + "x" * 54, "at most 53"),
+        ("monitoring.rules=rules.yml", "with --set-file"),
+    ],
+)
+def test_a_value_that_cannot_work_is_refused_with_its_cause(value: str, message: str) -> None:
+    with pytest.raises(AssertionError, match=message):
+        chart(f"--set={value}")
+
+
+def test_the_values_on_the_page_of_the_chart_render() -> None:
+    examples = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/helm.md").read_text(encoding="utf-8"), re.DOTALL)
+    assert examples
+    default = chart()
+    for example in examples:
+        assert chart(**yaml.safe_load(example)) != default
