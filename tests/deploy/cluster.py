@@ -90,6 +90,11 @@ class Cluster:
         image = f"--set-string=image.repository={self._repository},image.tag={self._tag}"
         self.helm("upgrade", "--install", "supervisor", str(CHART), f"--values={FILES}/values.yaml", image, *words)
 
+    def take_over(self) -> None:
+        """Let the chart own what kustomize has applied, as docs/helm.md describes."""
+        client_side = [] if self._run(self._helm, "version", "--short").startswith("v3") else ["--server-side=false"]
+        self.apply_chart("--take-ownership", "--set=selectByInstance=false", *client_side)
+
     def apply_kustomization(self) -> None:
         """Apply the base."""
         with tempfile.TemporaryDirectory() as scratch:

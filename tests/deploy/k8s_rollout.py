@@ -70,7 +70,12 @@ def roll(cluster: Cluster, conn: Connection, step: Step) -> dict[str, Any]:
         cluster.kubectl("rollout", "status", "deployment/supervisor", PATIENCE)
         took = time.monotonic() - began
         cluster.kubectl("wait", "--for=delete", *old, PATIENCE)
-        return {"took_s": round(took, 1), "drains_s": [drain_s(log.result(60)[0]) for log in logs]}
+        texts = [log.result(60)[0] for log in logs]
+    for pod, text in zip(old, texts, strict=True):  # these logs are gone with their pods
+        for line in text.splitlines():
+            if '"level": "info"' not in line:
+                print(pod, line, flush=True)
+    return {"took_s": round(took, 1), "drains_s": [drain_s(text) for text in texts]}
 
 
 def install(cluster: Cluster, how: str) -> dict[str, Step]:
@@ -85,7 +90,7 @@ def install(cluster: Cluster, how: str) -> dict[str, Step]:
     cluster.kubectl("rollout", "status", "deployment/supervisor", PATIENCE)
     return {
         "restart": partial(cluster.kubectl, "rollout", "restart", "deployment/supervisor"),
-        "takeover": partial(cluster.apply_chart, "--take-ownership", "--set=selectByInstance=false"),
+        "takeover": cluster.take_over,
     }
 
 

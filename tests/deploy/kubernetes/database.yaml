@@ -31,6 +31,9 @@ spec:
             - name: POSTGRES_PASSWORD
               valueFrom:
                 secretKeyRef: {name: db, key: password}
+          # Without a request, a busy node gives it so little processor time that leases expire.
+          resources:
+            requests: {cpu: "1"}
           readinessProbe:
             exec:
               command: [pg_isready, --quiet, --host=127.0.0.1, --username=supervisor]
