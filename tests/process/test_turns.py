@@ -47,8 +47,14 @@ def test_one_tenant_with_many_jobs_keeps_no_other_waiting(db: Database, service:
             " where fair_key like 'b %%' order by 1"
         )
     ]
+    after_free_s = db.value(
+        "select max(extract(epoch from h.started_at - (select min(x.finished_at) from supervisor.history x"
+        " where x.finished_at >= h.created_at)))::float8 from supervisor.history h where h.fair_key like 'b %%'"
+    )
     middle = waited[len(waited) // 2]
     report(f"{len(waited)} jobs of {OTHERS} tenants beside {MANY}: waited {middle:.2f} s, at most {waited[-1]:.2f} s")
+    report(f"each started at most {after_free_s:.2f} s after the next slot was free")
+    assert after_free_s < within(LENGTH_S, busy_s=2)
     assert waited[-1] < within(LENGTH_S + 0.2, busy_s=2)
 
 
