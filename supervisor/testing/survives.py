@@ -22,6 +22,7 @@ from supervisor.client.enqueueing import enqueue_many
 from supervisor.client.signals import signal
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
+from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.testing.deaths import MortalRuns, Plan
 from supervisor.testing.drain import Call, carry_out
@@ -40,31 +41,34 @@ _MOST_RUNS: Final = 10_000
 @overload
 def survives(
     conn: UserConn,
-    job: NewJob,
+    job: NewJob | BoundHandler[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
     schema: str | None = None,
+    **arguments: object,
 ) -> list[str]: ...
 @overload
 def survives(
     conn: AsyncUserConn,
-    job: NewJob,
+    job: NewJob | BoundHandler[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
     schema: str | None = None,
+    **arguments: object,
 ) -> Coroutine[Any, Any, list[str]]: ...
 def survives(
     conn: UserConn | AsyncUserConn,
-    job: NewJob,
+    job: NewJob | BoundHandler[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
     schema: str | None = None,
+    **arguments: object,
 ) -> list[str] | Coroutine[Any, Any, list[str]]:
     """Fail unless *job* ends the same, wherever its process dies.
 
@@ -75,7 +79,8 @@ def survives(
     Args:
         conn: Any connection that `enqueue` takes, in a transaction: what the jobs write there is undone. With an async
             connection, await the call.
-        job: Make it with `handler.new_job(...)`.
+        job: A handler, whose job gets *arguments*. Or a job of `handler.new_job(...)`, whose arguments may have any
+            name, also one that this function uses.
         state: Returns what else must be the same, such as rows of your tables or the charges of a fake bank. It must
             not contain ids of jobs or times.
         reset: Is called before each run of the job, to undo what is not in the transaction of *conn*.
@@ -87,6 +92,10 @@ def survives(
     Raises:
         AssertionError: The job ends differently after a death, or does not succeed without one.
     """
+    if isinstance(job, BoundHandler):
+        job = job.from_payload(arguments)
+    elif arguments:
+        raise TypeError(f"survives() got {', '.join(arguments)} beside a job that has its arguments: give the handler")
     where, adapter = queue_schema(schema), adapters.of(conn)
     trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}))
     return carry_out(adapter, trials.all())

@@ -229,3 +229,16 @@ def test_an_autocommit_connection(shop: Database, bank: Bank) -> None:
         state=lambda: bank.count,
     )
     assert deaths == ORDER
+
+
+def test_it_takes_a_handler_and_its_arguments(conn: psycopg.Connection[Any], bank: Bank) -> None:
+    @handler("v.pay")
+    async def pay(job: Job, key: str) -> None:
+        await job.step("charge", bank.charge, key)
+        await job.sleep("a day", 86400)
+
+    with pytest.raises(AssertionError, match="after the call of 'charge'"):
+        survives(conn, pay, key="k", reset=bank.charges.clear, state=lambda: bank.count)
+    assert bank.charges == ["k", "k"]
+    with pytest.raises(TypeError, match="key beside a job"):
+        survives(conn, pay.new_job("k"), key="k")
