@@ -76,8 +76,8 @@ manifests: deploy-tools
 
 .venv-deploy/.installed: tests/deploy/requirements.txt
 	@sh scripts/venv.sh dev
-	@rm -rf .venv-deploy && .venv/bin/python -m venv .venv-deploy
-	@.venv-deploy/bin/python -m pip install --quiet --no-input --disable-pip-version-check --requirement $<
+	@rm -rf .venv-deploy && .venv/bin/uv venv --quiet --no-project --python .venv/bin/python .venv-deploy
+	@.venv/bin/uv pip install --quiet --python .venv-deploy --requirement $<
 	@touch $@
 
 docs:

@@ -6,7 +6,6 @@ extras=dashboard,embedded,encryption,kafka,nats,otel,pydantic-ai,rabbitmq,sentry
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 .venv/bin/python scripts/lowest.py "$extras" > "$work/lowest.txt"
-.venv/bin/python -m venv "$work/venv"
-PIP_ROOT_USER_ACTION=ignore PIP_DISABLE_PIP_VERSION_CHECK=1 \
-    "$work/venv/bin/python" -m pip install --quiet --no-input --constraint "$work/lowest.txt" ".[$extras]"
+.venv/bin/uv venv --quiet --no-project --python .venv/bin/python "$work/venv"
+.venv/bin/uv pip install --quiet --python "$work/venv" --constraint "$work/lowest.txt" --reinstall-package pg-supervisor ".[$extras]"
 "$work/venv/bin/python" scripts/smoke.py
