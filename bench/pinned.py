@@ -152,7 +152,7 @@ def _claims(url: str, watch: psycopg.Connection[Any], probes: int) -> tuple[floa
              "took": numbers(0.001 for _ in acks), "keep": 1, "queues": quoted(["default"]),
              "priorities": numbers([0]), "mark_at": quoted([mark[0]]), "mark_id": numbers([mark[1]]),
              "limit": _BATCH, "lookback_s": 0.0, "hands": _BATCH, "tids": row_places([ack[2] for ack in acks]),
-             "slots": _BATCH, "foreign": "{}", "running": "{}"},
+             "slots": _BATCH, "foreign": "{}", "running": "{}", "backlog": None, "since": None},
         ).fetchall()  # fmt: skip
         if number >= 5:  # the first ones plan, and find their mark
             took.append((time.perf_counter() - began) * 1000)

@@ -91,7 +91,7 @@ def test_a_claim_says_that_it_is_too_late_and_only_the_first_start_counts(db: Da
         parameters = {
             "session": worker.session, "ids": "{}", "claims": "{}", "took": "{}", "keep": 1, "queues": "{default}",
             "priorities": "{0}", "mark_at": "{epoch}", "mark_id": "{0}", "limit": 9, "lookback_s": 0, "hands": 9,
-            "tids": None, "slots": 9, "foreign": "{}", "running": "{}",
+            "tids": None, "slots": 9, "foreign": "{}", "running": "{}", "backlog": None, "since": None,
         }  # fmt: skip
         rows = worker.conn.execute(statement("work", "supervisor"), parameters).fetchall()
         return [row[10] for row in rows[:-1]]
