@@ -517,7 +517,18 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
     script = bare("--show-completion", "bash", _TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION="1")
     assert "_SUPERVISOR_COMPLETE" in script.out
     words = bare(_SUPERVISOR_COMPLETE="complete_bash", COMP_WORDS="supervisor jobs ", COMP_CWORD="2").out.split()
-    assert words == ["list", "show", "story", "answer", "failures", "retry", "cancel", "reschedule", "release-order"]
+    assert words == [
+        "list",
+        "show",
+        "story",
+        "logs",
+        "answer",
+        "failures",
+        "retry",
+        "cancel",
+        "reschedule",
+        "release-order",
+    ]
     bare("nosuch").refused(exit_codes.USAGE, "nosuch", "--help")
     bare("jobs", "list", "--status", "alive").refused(exit_codes.USAGE, "--status")
     bare("run", "--processes", "0").refused(exit_codes.CONFIG, "SUPERVISOR_PROCESSES", "0")

@@ -50,7 +50,7 @@ def test_data_loaded_at_import_does_not_count_and_a_leak_does(db: Database, serv
     assert max(ran[pid] for pid in gone) <= MAX_RSS_MB + 100
     assert most_mb < 2 * (MAX_RSS_MB + 100) + 150, "memory of the whole tree without the shared data"
     assert {event["code"] for event in one.events("worker.exited")} == {exit_codes.OK}, "each has drained"
-    assert all(event["grown_mb"] > MAX_RSS_MB for event in recycled)
+    assert all(event["grown_mb"] >= MAX_RSS_MB for event in recycled)  # the log rounds it
     assert all(event["birth_mb"] > DATA_MB > MAX_RSS_MB for event in one.events("worker.ready"))
     assert one.events("limits.odd") == []
     assert one.stop() == exit_codes.OK

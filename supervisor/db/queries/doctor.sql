@@ -58,14 +58,14 @@ select array(select d.day::date
        (select count(*) from (select from {schema}.history_default limit %(limit)s) x)
 
 
--- doctor_ids: read how much of its range each of the queue's sequences has used.
+-- doctor_ids: read how much of its range each of the queue's sequences has used. Fronts give out no numbers.
 --
 -- Returns  sequence, share from 0 to 1 (null: this role may not see it), its type, whether it cycles.
 -- Locks    none.
 select s.sequencename::text, (s.last_value - s.min_value)::float8 / nullif((s.max_value - s.min_value)::float8, 0),
        s.data_type::text, s.cycle
   from pg_catalog.pg_sequences s
- where s.schemaname = {schema_literal}
+ where s.schemaname = {schema_literal} and not starts_with(s.sequencename, 'front_')
  order by 1
 
 
