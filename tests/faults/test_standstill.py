@@ -37,7 +37,8 @@ def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service:
         for pid in stopped:
             proc.kill(pid, signal.SIGSTOP)
         db.wait_for(OVERDUE, supervisors, 10)
-        time.sleep(0.2)
+        # A gap of up to two seconds counts as a restart, not as a standstill, and these leases are no longer than that.
+        db.wait_for("select looked_at < clock_timestamp() - interval '2.2 s' from supervisor.look", True)
         for pid in stopped:
             proc.kill(pid, signal.SIGCONT)
         db.wait_for(OVERDUE, 0, 10)
