@@ -40,11 +40,15 @@ class Capacity:
         self._prefetch = PREFETCH if prefetch is None else prefetch
         self._prefetch_short = PREFETCH_SHORT if prefetch is None else 0
         self._mean_s = 0.0  # how long recent jobs ran: an exponential mean
+        self._least_mean_s = 0.0  # its lowest value since the last tick
+        self._ticked_at = 0.0
 
     def ended(self, took_s: float, at: float) -> None:
         """Note that a job has ended."""
         self.moved_at = at
         self._mean_s += _MEAN_WEIGHT * (took_s - self._mean_s)
+        if self._mean_s < self._least_mean_s:
+            self._least_mean_s = self._mean_s
 
     # ---- how many to claim
 
@@ -70,9 +74,9 @@ class Capacity:
         """
         if self._mean_s <= 0:
             return self._prefetch
-        at_once = self.slots / self._mean_s
-        usual = min(self._prefetch, int(at_once * _PREFETCH_FOR_S))
-        return max(usual, min(self._prefetch_short, int(at_once * _SHORT_FOR_S)))
+        usual = min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
+        short_s = self._least_mean_s or self._mean_s  # a wait for a processor does not make jobs long
+        return max(usual, min(self._prefetch_short, int(self.slots * _SHORT_FOR_S / short_s)))
 
     def limited_room(self, used: int, waiting: int) -> int:
         """How many jobs to claim now from queues with a limit, of whose jobs *waiting* wait.
@@ -110,10 +114,17 @@ class Capacity:
 
         If no job has started or ended for a while, that is none. If jobs now run longer than when the others were
         claimed, it is as many as start in time.
+
+        Both must have been so for the whole time since the last tick. A process that has waited for a processor looks
+        the same for a moment, and to release short jobs costs many times as much as to run them.
         """
         stuck_s = time.monotonic() - self.moved_at
-        if stuck_s >= _STUCK_AFTER_S:
+        if stuck_s >= _STUCK_AFTER_S and self.moved_at < self._ticked_at - _STUCK_AFTER_S / 4:
             self._mean_s = max(self._mean_s, stuck_s)
             return 0
-        in_time = int(self.slots * _KEPT_FOR_S / self._mean_s) if self._mean_s > 0 else waiting
+        in_time = int(self.slots * _KEPT_FOR_S / self._least_mean_s) if self._least_mean_s > 0 else waiting
         return max(2 * self._prefetch, in_time)
+
+    def tick(self) -> None:
+        """Begin the time by which the length of jobs is judged."""
+        self._least_mean_s, self._ticked_at = self._mean_s, time.monotonic()

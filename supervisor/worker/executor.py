@@ -179,10 +179,11 @@ class Executor:
 
     def tick(self) -> None:
         """Do the regular work. Called every quarter of a second."""
-        self.release_stuck()
+        self._release_stuck()
+        self._capacity.tick()
         self._calls.tick(len(self.running))
 
-    def release_stuck(self) -> None:
+    def _release_stuck(self) -> None:
         """Release jobs that would wait here too long, because other workers may have free slots."""
         if not self._backlog or self._alone or self.slots_used < self._capacity.slots:
             return

@@ -281,7 +281,9 @@ async def test_short_jobs_are_claimed_in_large_batches_and_the_excess_goes_back_
         run.started -= 1.0
         run.stop("cancel")
     await wait_until_async(lambda: len(sink.runs) == 4)
-    slots.release_stuck()
+    slots.tick()
+    assert len(sink.runs) == 4, "so far it may only have waited for a processor"
+    slots.tick()
     back = [job_id for job_id, event in sink.events() if event == "released"]
     assert slots.waiting <= 2 * PREFETCH
     assert len(back) + slots.waiting == PREFETCH_SHORT - 4
