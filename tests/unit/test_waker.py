@@ -84,6 +84,21 @@ async def test_a_late_commit_says_how_far_to_look_back() -> None:
     made.close()
 
 
+async def test_all_workers_that_join_a_late_backlog_learn_where_it_begins() -> None:
+    """Only the first one did. The others found nothing, or ran the last jobs first."""
+    first, second, third, last = workers = [FakeWorker() for _ in range(4)]
+    made = waker(*workers)
+    made.job("q", [Lane("q", 0)], DB_NOW - 30)
+    made.more(first)
+    made.more(first)
+    assert first.wakes[0].set_back == second.wakes[0].set_back == third.wakes[0].set_back != ()
+    made.hungry(third, None)
+    made.more(first)
+    made.more(second)
+    assert third.wakes[1] == last.wakes[0] == Wake(), "it was read to its end"
+    made.close()
+
+
 async def test_a_later_job_wakes_when_it_is_due_and_not_before() -> None:
     worker = FakeWorker()
     made = waker(worker)

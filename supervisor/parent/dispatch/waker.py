@@ -10,7 +10,8 @@
 
 Always true: a worker has at most one wake that it has not answered. If it does not answer within 100 ms, another worker
 is woken, so the job does not wait for it. If a notification finds no hungry worker, it is remembered until there is
-one. The heap is bounded: the poll finds what does not fit.
+one. The heap is bounded: the poll finds what does not fit. If jobs lie behind the marks, each worker that is woken
+learns where, until one of these workers has found no more.
 
 Elsewhere: what notifications say (notifications.py); marks (worker/lane_marks.py).
 """
@@ -67,6 +68,8 @@ class Waker:
         self._clock = clock
         self._blocked: asyncio.TimerHandle | None = None
         self._unserved: Wake | None = None
+        self._behind = Wake()  # where jobs were last added behind the marks
+        self._sent_back: list[Wakeable] = []  # the workers that know of it; empty once one has found no more
         self._due: list[float] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -139,11 +142,21 @@ class Waker:
         self._send(best, message, reason)
 
     def _send(self, worker: Wakeable, message: Wake, reason: str) -> None:
+        if message.set_back or message.all_back_to_us is not None:
+            if self._sent_back:
+                message = _both(self._behind, message)
+            self._behind, self._sent_back = message, [worker]
+        elif self._sent_back and not self._was_sent_back(worker):
+            message = _both(self._behind, message)
+            self._sent_back.append(worker)
         worker.hungry = False
         worker.woken_at = time.monotonic()
         worker.wake(message)
         metrics().wakes.labels(reason).inc()
         asyncio.get_running_loop().call_later(_ANSWER_S, self._check, worker, worker.woken_at, message)
+
+    def _was_sent_back(self, worker: Wakeable) -> bool:
+        return any(one is worker for one in self._sent_back)
 
     def _check(self, worker: Wakeable, woken_at: float, message: Wake) -> None:
         """Wake another worker if this one has not answered: it may be stopped or blocked."""
@@ -159,6 +172,8 @@ class Waker:
         """
         worker.woken_at = 0.0
         worker.hungry = True
+        if self._was_sent_back(worker):
+            self._sent_back.clear()
         if blocked and self._blocked is None:
             pause = _BLOCKED_S * random.uniform(0.8, 1.2)
             self._blocked = asyncio.get_running_loop().call_later(pause, self._look_for_permits)
