@@ -259,6 +259,24 @@ def test_many_clients_leave_one_job_for_each_key_that_was_committed(db: Database
     assert db.value(JOBS) == len(jobs)
 
 
+@pytest.mark.parametrize("way", [{}, {"unique_for": 3600}])
+def test_replace_finds_a_job_whose_key_was_taken_while_it_ran(db: Database, conn: Conn, way: dict[str, Any]) -> None:
+    """Then two jobs hold the key. The enqueue failed with "unique_key changed hands 100 times", however often tried."""
+    first = enqueue(conn, "first", unique_key="k", unique_states=["queued"]).id
+    holder = Holder(db)
+    running = holder.claim(1).jobs
+    second = enqueue(conn, "second", unique_key="k").id
+    holder.settle(running, "released")
+
+    assert enqueue(conn, "third", unique_key="k", on_conflict="replace", **way).id == first
+    assert db.rows("select id, kind from supervisor.job order by id") == [(first, "third"), (second, "second")]
+    end(db, second, "cancelled")
+    running = holder.claim(1).jobs
+    assert enqueue(conn, "fourth", unique_key="k").id == first, "it now holds the key while it runs too"
+    holder.ack(*running)
+    assert enqueue(conn, "fifth", unique_key="k").created == (not way)
+
+
 def test_bulks_of_all_ways_with_keys_in_common_never_deadlock(db: Database) -> None:
     stop = threading.Event()
 

@@ -292,7 +292,9 @@ begin
                 begin
                     update {schema}.job j set unique_key = p_unique_key where j.id = v_other;
                 exception when unique_violation then
-                    continue;
+                    -- Another job took the key while this one ran. So this one goes on holding it in unique_hold.
+                    v_row_holds := false;
+                    v_held := true;
                 end;
             end if;
             if v_ungate then
