@@ -128,6 +128,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "add_keyed": (),
     "job_enqueued": (),
     "wake": _WORKER,
+    "wake_text": _WORKER,
     "set_slots": _OPERATOR,
     "open_session": _WORKER,
     "renew": _WORKER,
