@@ -18,6 +18,7 @@ from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.worker_states import State
 from supervisor.settings.values import usable_cpus
 from supervisor.wire.scoreboard import Snapshot, WorkerState
+from tests.support.waiting import wait_until
 
 MIB = 2**20
 FILL = "import sys, time; taken = b'x' * (int(sys.argv[1]) * 2**20); print('full', flush=True); time.sleep(60)"
@@ -113,6 +114,31 @@ def test_the_worker_that_has_grown_most_is_ended_before_the_limit(
     assert (thin.state, fat.state) == (State.READY, State.KILLED)
     assert fat.caused == OUT_OF_MEMORY
     one.look()
+    assert thin.state is State.READY
+
+
+def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
+    tmp_path: Path, workers: Callable[..., Worker]
+) -> None:
+    """The kernel shows no size for such a process, but the group still counts it. The neighbour's job was charged."""
+    thin, fat = workers(40), workers(120)
+    one = watch(group(tmp_path, limit_mb=512, used_mb=482), thin, fat)
+    one.look()
+    wait_until(lambda: Path(f"/proc/{fat.pid}/statm").read_text().split()[1] == "0")
+    one.look()
+    assert (thin.state, fat.state) == (State.READY, State.KILLED)
+
+
+def test_no_worker_is_ended_for_memory_that_was_freed_during_the_look(
+    tmp_path: Path, workers: Callable[..., Worker]
+) -> None:
+    thin = workers(40)
+
+    def living() -> Any:
+        group(tmp_path, limit_mb=512, used_mb=100)
+        return [thin]
+
+    MemoryWatch(living, places=[group(tmp_path, limit_mb=512, used_mb=482)]).look()
     assert thin.state is State.READY
 
 

@@ -23,7 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from supervisor.parent.workers.cgroup import memory
+from supervisor.parent.workers.cgroup import Memory, memory
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import State
@@ -53,6 +53,7 @@ class MemoryWatch:
         self._workers = workers
         self._places = places
         self._repeats = LogThrottle()
+        self._killed_programs: list[int] = []
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -65,43 +66,50 @@ class MemoryWatch:
         found = memory(self._places)
         if found is None:
             return _NO_LIMIT_S
-        least, most = _RESERVE
-        reserve = min(max(least, found.limit * _SHARE), most, found.limit / 4)
-        room = found.limit - reserve - found.used
+        room = _room(found)
         if room <= 0:
-            self._relieve(found.limit, found.used, -room)
+            self._relieve()
+        else:
+            self._killed_programs = []
         soonest, latest = _LOOK_S
         return min(latest, max(soonest, room / _FASTEST))
 
-    def _relieve(self, limit: int, used: int, missing: float) -> None:
-        """End the worker that has grown most, unless workers that were already killed free enough memory."""
+    def _relieve(self) -> None:
+        """End the worker that has grown most, unless processes that are ending may free enough memory."""
         started = _started_by()
+        living = {pid for children in started.values() for pid in children}
+        workers = list(self._workers())
+        programs = [pid for pid in self._killed_programs if pid in living]
+        ending = sum(map(_resident, programs))
         grown: list[tuple[int, WorkerProcess, list[int]]] = []
-        for worker in self._workers():
-            programs = _beneath(worker.pid, started)
-            size = sum(_resident(pid) for pid in (worker.pid, *programs))
+        for worker in workers:
+            beneath = _beneath(worker.pid, started)
+            size = sum(_resident(pid) for pid in (worker.pid, *beneath))
             if worker.state is State.KILLED:
-                missing -= size
+                ending += size
             elif worker.birth_rss:
-                grown.append((size - worker.birth_rss, worker, programs))
-        if missing <= 0:
+                grown.append((size - worker.birth_rss, worker, beneath))
+        if not all(_resident(pid) for pid in (*programs, *(worker.pid for worker in workers))):
+            return  # a process is giving its memory back: the group still counts that, but its size is no longer shown
+        found = memory(self._places)  # again, because reading all processes has taken a while
+        if found is None or (missing := -_room(found) - ending) <= 0:
             return
         grown.sort(key=lambda one: one[0])
         if not grown or grown[-1][0] < missing:
             self._repeats.tell(
                 log.warning,
                 "memory.short",
-                used_mb=used // _MIB,
-                limit_mb=limit // _MIB,
+                used_mb=found.used // _MIB,
+                limit_mb=found.limit // _MIB,
                 reason="the container's memory is nearly used up, and ending a worker would not free enough",
                 remedy="raise the container's memory limit, or lower SUPERVISOR_PROCESSES",
             )
             return
-        most, worker, programs = grown[-1]
+        most, worker, self._killed_programs = grown[-1]
         running = worker.snapshot().runs_named()
         worker.caused = OUT_OF_MEMORY  # replaces any earlier reason to leave
         worker.kill(OUT_OF_MEMORY)
-        for pid in programs:
+        for pid in self._killed_programs:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         log.error(
@@ -110,20 +118,29 @@ class MemoryWatch:
             pid=worker.pid,
             **running,
             grown_mb=most // _MIB,
-            used_mb=used // _MIB,
-            limit_mb=limit // _MIB,
+            used_mb=found.used // _MIB,
+            limit_mb=found.limit // _MIB,
             reason="the container's memory was nearly used up, and this worker had grown most",
             did="killed it before the kernel could kill the whole container; this counts as a crash",
             remedy="raise the container's memory limit, lower SUPERVISOR_CONCURRENCY, or set SUPERVISOR_MAX_RSS_MB",
         )
 
 
+def _room(found: Memory) -> float:
+    """Return the bytes that are left before a worker is ended."""
+    least, most = _RESERVE
+    return found.limit - min(max(least, found.limit * _SHARE), most, found.limit / 4) - found.used
+
+
 def _started_by() -> dict[int, list[int]]:
-    """Return the children of each process that is visible here."""
+    """Return the living children of each process that is visible here."""
     found = defaultdict(list)
     for place in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, IndexError):  # it has ended meanwhile
-            found[int((place / "stat").read_bytes().rpartition(b")")[2].split()[1])].append(int(place.name))
+            words = (place / "stat").read_bytes().rpartition(b")")[2].split()
+            state, parent, threads = words[0], int(words[1]), int(words[17])
+            if state != b"Z" or threads > 1:
+                found[parent].append(int(place.name))
     return found
 
 
