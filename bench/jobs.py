@@ -83,3 +83,9 @@ def burn(cpu_s: float) -> None:
     until = time.thread_time() + cpu_s
     while time.thread_time() < until:
         pass
+
+
+@handler("bench.burn_on_loop")
+async def burn_on_loop(cpu_s: float) -> None:
+    """Do what `burn` does, without a thread."""
+    burn.fn(cpu_s)

@@ -1,7 +1,8 @@
 """What a plain `def` handler costs beyond its own work: processor time of the workers per job.
 
 Each job burns half a millisecond of processor time, measured in its own thread. What the workers use beyond that is the
-overhead: claiming, the hand-over to a thread and back, and storing the end.
+overhead: claiming, the hand-over to a thread and back, and storing the end. The same work in an `async def` handler
+needs no thread, so the difference is what the hand-over costs.
 """
 
 import argparse
@@ -10,10 +11,11 @@ from typing import Final
 import psycopg
 
 from bench.ground import Ground, in_turns, opened, place, until
-from bench.jobs import burn
+from bench.jobs import burn, burn_on_loop
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import Summary
+from supervisor.model.handler import Handler
 
 HELP: Final = "processor time that a plain handler costs beyond its own work"
 BURN_S: Final = 0.0005
@@ -36,16 +38,26 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure each concurrency in turns."""
     jobs = options.jobs or (40_000 if options.full else 10_000)
     slots = {f"{count} at once": int(count) for count in options.concurrency.split(",")}
+    on_loop: dict[str, list[float]] = {name: [] for name in slots}
     with opened(options, say) as ground:
 
         def one(name: str, number: int) -> float:
-            found = _overhead_us(ground, jobs, options.processes, slots[name])
+            found = _overhead_us(ground, burn, jobs, options.processes, slots[name])
+            on_loop[name].append(_overhead_us(ground, burn_on_loop, jobs, options.processes, slots[name]))
             say(f"round {number}: {name} {found:.0f} us a job beyond its own work")
             return found
 
         found = {name: Summary.of(rounds) for name, rounds in in_turns(list(slots), options.rounds, one).items()}
         worst = max(found.values(), key=lambda one: one.median)
-        rows = [(name, f"{one.median:.0f}", f"{one.low:.0f}-{one.high:.0f}") for name, one in found.items()]
+        table = Table(
+            "sync",
+            ("jobs in a worker", "us a job beyond its own work", "spread", "the same without a thread"),
+            [
+                (name, f"{one.median:.0f}", f"{one.low:.0f}-{one.high:.0f}", f"{Summary.of(on_loop[name]).median:.0f}")
+                for name, one in found.items()
+            ],
+        )
+        say(table.markdown())
         line = (
             f"sync: a plain handler that uses {BURN_S * 1000:g} ms of processor time costs the workers "
             f"{worst.median:.0f} us more ({options.processes} workers; {ground.where()})"
@@ -53,7 +65,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         return Report(
             line,
             {**ground.facts(), "jobs": jobs, "overhead_us": {name: one.as_dict() for name, one in found.items()}},
-            [Table("sync", ("jobs in a worker", "us a job beyond its own work", "spread"), rows)],
+            [table],
             Chart("sync", "us", "bars", {name: [one.median] for name, one in found.items()}),
             [
                 Shown(
@@ -64,7 +76,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         )  # fmt: skip
 
 
-def _overhead_us(ground: Ground, jobs: int, processes: int, concurrency: int) -> float:
+def _overhead_us(ground: Ground, handler: Handler[...], jobs: int, processes: int, concurrency: int) -> float:
     with (
         ground.database("sync") as url,
         psycopg.connect(url, autocommit=True) as watch,
@@ -72,6 +84,6 @@ def _overhead_us(ground: Ground, jobs: int, processes: int, concurrency: int) ->
     ):
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         before = service.cpu_s()["workers"]
-        burn.enqueue_many(watch, [{"cpu_s": BURN_S}] * jobs)
+        handler.enqueue_many(watch, [{"cpu_s": BURN_S}] * jobs)
         until(watch, service, "select not exists (select from supervisor.job)", _DEADLINE_S, 0.1)
         return (service.cpu_s()["workers"] - before) / jobs * 1e6 - BURN_S * 1e6

@@ -38,7 +38,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "memory": ("--jobs 400 --steps 2 --processes 1", {"memory", "memory-growth"}),
     "lab": ("--rounds 1 --processes 2", {"lab"}),
     "steps": ("--jobs 20 --rounds 1 --kills 1 --waits 1 --processes 2 --against none", {"steps-kill", "steps-wake"}),
-    "sync": ("--jobs 200 --rounds 1 --processes 1", {"sync"}),
+    "sync": ("--jobs 200 --rounds 1 --processes 1 --concurrency 2", {"sync"}),
     "shutdown": ("--rounds 1 --processes 1", {"shutdown"}),
 }
 
