@@ -39,6 +39,10 @@ def test_two_services_never_exceed_a_rate_and_a_limit_while_workers_are_killed(d
     rate(db, 20)
     limit(db, 3)
     with starts_of(db) as claimed:
+        # Random kills may all miss the short runs. This one is hit.
+        enqueue(db, "t.sleep", {"seconds": 2}, queue="q", max_crashes=1000)
+        [(_, pid)] = wait_until(lambda: starts(db), 30, "it runs")
+        kill(db, pid)
         for kind in ("t.sleep", "t.sleep_sync"):
             enqueue(db, kind, {"seconds": 0.05}, count=JOBS // 2, queue="q", max_crashes=1000)
             enqueue(db, kind, {"seconds": 0.02}, count=JOBS // 2, queue="free", max_crashes=1000)
@@ -53,9 +57,9 @@ def test_two_services_never_exceed_a_rate_and_a_limit_while_workers_are_killed(d
             workers = sorted(rng.choice(services).workers().values())
             if workers:
                 kill(db, rng.choice(workers))
-        db.wait_for("select count(*)::int from supervisor.history", 2 * JOBS, 300 if FULL else 90)
+        db.wait_for("select count(*)::int from supervisor.history", 2 * JOBS + 1, 300 if FULL else 90)
         times = claimed.times()
-    assert len(times) > JOBS, "no run was cut short: nothing was shown"
+    assert len(times) > JOBS + 1, "no run was cut short: nothing was shown"
     assert most_in_a_period(times, SECOND) <= 20
     assert most_at_once(db) <= 3
     assert most_at_once(db, "free") > 3
