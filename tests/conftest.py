@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from tests.support import proc
+from tests.support import order, proc
 from tests.support.database import Database
 from tests.support.roles import Roles
 from tests.support.servers import VERSIONS, Server, Servers, place
@@ -57,8 +57,11 @@ def _ends(versions: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With files side by side the longest one comes first, and small ones fill what the others leave at the end."""
-    items.sort(key=lambda item: (item.path.name != "test_compose.py", "unit" in item.path.parts))
+    order.mix(items)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> order.WholeSuite | None:
+    return None if config.getoption("file_or_dir") else order.WholeSuite(config, log)
 
 
 def pytest_collection_finish() -> None:

@@ -68,12 +68,16 @@ fsync = off
 timezone = 'UTC'  # not the one that a library has set in this process
 full_page_writes = off
 shared_buffers = 256MB
+shared_preload_libraries = plpgsql  # once, not in each of thousands of short sessions
 max_wal_size = 512MB
 max_prepared_transactions = 10
 log_lock_waits = on
 log_line_prefix = '%m [%p] %a %d: '
 password_encryption = 'scram-sha-256'
 """
+
+# A new session fills megabytes of caches. In a virtual machine, to get them page by page is a tenth of a short test.
+_LARGE_PAGES: Final = "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=4194304:glibc.malloc.trim_threshold=33554432"
 
 _HBA: Final = f"""
 local all postgres trust
@@ -335,7 +339,8 @@ def _as_user(account: Account | None) -> AsUser:
 
 
 def _clean_env() -> dict[str, str]:
-    return {key: value for key, value in os.environ.items() if not key.startswith(("PG", "LC_", "LANG"))}
+    kept = {key: value for key, value in os.environ.items() if not key.startswith(("PG", "LC_", "LANG"))}
+    return kept if FULL else {**kept, "GLIBC_TUNABLES": _LARGE_PAGES}
 
 
 def _free_port() -> int:
