@@ -96,7 +96,11 @@ class BenchServer:
 
     def cpu_s(self) -> float:
         """Processor time so far, of the processes that have ended too."""
-        return machine.cpu_s(self.pid) + sum(map(machine.cpu_s, machine.children(self.pid)))
+        while True:  # a process that ends between two readings is in neither
+            own = machine.cpu_s(self.pid)
+            living = sum(map(machine.cpu_s, machine.children(self.pid)))
+            if machine.cpu_s(self.pid) == own:
+                return own + living
 
     @property
     def pid(self) -> int:
