@@ -118,9 +118,8 @@ class _Parts:
             clock.read("run")
             await worker_sql.work(house, _SCHEMA, **statement, acks=[run.ack() for run in sink.runs])
             clock.read("ack", server=True)
-            now = time.monotonic()
+            counts.succeeded(sink.runs, time.monotonic())
             for run in sink.runs:
-                counts.stored(run, "done", now)
                 board.free(run.entry)
             counts.flush()
             counts.settled()

@@ -77,6 +77,10 @@ class BatchedHistogram:
         else:
             row.append(value)
 
+    def observe_all(self, values: list[float], key: Key = ()) -> None:
+        """Add *values* to the child with the label values *key*."""
+        self._new.setdefault(key, []).extend(values)
+
     def flush(self) -> None:
         """Write the values since the last flush."""
         if self._new:

@@ -58,6 +58,7 @@ class Signature:
     Attributes:
         kind: The handler's kind, for messages.
         model: The pydantic model of the payload.
+        read_json: The validator of the model, for JSON.
         fields: Parameter name to field name of the model. They differ for names a model cannot have.
         positional: The parameters that may be given by position, in order.
         job_parameter: The parameter that receives the Job, if there is one.
@@ -69,6 +70,7 @@ class Signature:
 
     kind: str
     model: type[BaseModel]
+    read_json: Callable[[str | bytes], Any]
     fields: Mapping[str, str]
     positional: tuple[str, ...]
     job_parameter: str | None
@@ -120,7 +122,7 @@ class Signature:
             raise InvalidJob("payload", f"a parameter type of {self.kind} raised {type(error).__name__}") from error
         text = encode(plain)
         try:
-            read = self.model.__pydantic_validator__.validate_json(text)
+            read = self.read_json(text)
         except ValidationError as error:
             name, reason = _first_problem(error)
             raise InvalidJob(name, f"is written in a form its own type does not read back: {reason}") from None
@@ -158,7 +160,7 @@ class Signature:
         if isinstance(text, str) and text.startswith(sealing.START):
             text = sealing.open_(text)
         try:
-            values = self.model.__pydantic_validator__.validate_json(text).__dict__
+            values = self.read_json(text).__dict__
         except ValidationError as error:
             newer = all(problem["type"] in _UNKNOWN for problem in error.errors(include_url=False))
             raise (UnknownArguments if newer else PayloadInvalid)(self.kind, _describe(error)) from None
@@ -208,9 +210,11 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
         fields[name] = field
     renamed = tuple((field, name) for name, field in fields.items() if field != name)
     types = {name: _plain_types(annotations[name]) for name in fields}
+    model = _model(kind, fn, definitions)
     return Signature(
         kind=kind,
-        model=_model(kind, fn, definitions),
+        model=model,
+        read_json=model.__pydantic_validator__.validate_json,
         fields=fields,
         positional=tuple(positional),
         job_parameter=job_parameter,

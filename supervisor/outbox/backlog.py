@@ -136,8 +136,7 @@ class Backlog:
         Args:
             events: The events in order of id, each with the seconds until it may be sent.
             positions: The position of each part when the read began. If a part was set back meanwhile, events above its
-            new
-                position are ignored now and read again later. Otherwise they could be sent before lower ids.
+                new position are ignored now and read again later. Otherwise they could be sent before lower ids.
             highest: For each part, the highest id that was read, which becomes its position.
         """
         floors = {}

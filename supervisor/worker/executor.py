@@ -43,6 +43,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.capacity import Capacity
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
+from supervisor.worker.garbage import GarbageThreshold
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.needs import KnownNeeds
@@ -107,6 +108,7 @@ class Executor:
         needs: KnownNeeds,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
+        self._garbage = GarbageThreshold()
         self._board = board
         self._counts = counts
         self._handlers = handlers
@@ -181,6 +183,8 @@ class Executor:
         """Do the regular work. Called every quarter of a second."""
         self._release_stuck()
         self._capacity.tick()
+        if not self._backlog:
+            self._garbage.allow_for(0)
         self._calls.tick(len(self.running))
 
     def _release_stuck(self) -> None:
@@ -201,10 +205,10 @@ class Executor:
         Args:
             limited: The queues with a limit; their jobs start first.
             claim_sent: When the claim was sent (monotonic). The parent may have withdrawn the jobs before this worker
-            read
-                the answer.
+                read the answer.
         """
         self._limited = limited
+        self._garbage.allow_for(len(jobs))
         if self._has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
@@ -364,7 +368,7 @@ class Executor:
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
             run.task = task = self._loop.create_task(self._run_async(run, handler), context=self._clean_context.copy())
-            task.add_done_callback(self._task_cut)
+            task.add_done_callback(self._task_cut, context=self._clean_context)
         else:
             inside = self._clean_context.copy().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync

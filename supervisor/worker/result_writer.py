@@ -143,7 +143,7 @@ class ResultWriter:
                     remedy="call job.set_result(value) before the transaction ends",
                 )
             if run.finished:
-                self._count([(run, "done")])
+                self._count_done([run])
             self._board.free(run.entry)
             self._counts.settled()
         elif run.spent is not None:
@@ -227,7 +227,7 @@ class ResultWriter:
         if answer.acked != len(runs):
             stored, lost = _answered(runs, {run.job.id for run in runs}.difference(answer.lost))
             self._report_lost(lost)
-        self._count([(run, "done") for run in stored])
+        self._count_done(stored)
         if self._job_log.each:
             for run in stored:
                 self._job_log.done(run)
@@ -290,7 +290,7 @@ class ResultWriter:
         self._batch = min(_MOST, self._batch * 2)
         stored, lost = _answered(batch, acked)
         self._report_lost(lost)
-        self._count([(run, "done") for run in stored])
+        self._count_done(stored)
         for run in stored:
             self._job_log.done(run)
         self._forget(batch)
@@ -437,6 +437,10 @@ class ResultWriter:
         now = time.monotonic()
         for run, status in stored:
             self._counts.stored(run, status, now)
+        self._counts.flush()
+
+    def _count_done(self, runs: list[Run]) -> None:
+        self._counts.succeeded(runs, time.monotonic())
         self._counts.flush()
 
     def _forget(self, runs: list[Run]) -> None:

@@ -2,6 +2,7 @@
 
     started     A run begins: this records how long it waited, and how long a wake-up took.
     stored      The database has answered for a run: this records its outcome and duration.
+    succeeded   The same for many runs that have ended well.
     flush       The sums go to the files, after each answer and before the runs leave the scoreboard.
     settled     The runs have left the scoreboard.
     step_ended  The database has answered for a step. It is counted at once, because each has a round trip of its own.
@@ -16,6 +17,8 @@ Elsewhere: the metrics (metrics/counters.py).
 
 import time
 from collections.abc import Iterable
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
@@ -25,6 +28,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
 _LOOKED_FOR: Final = ("done", "failed", "dead", "crashed")
+_LABELS: Final = attrgetter("job.queue", "job.kind")
 
 
 class RunMetrics:
@@ -98,7 +102,8 @@ class RunMetrics:
         """Record the start of *run*."""
         job = run.job
         key = (job.queue, job.kind)
-        self._waits.observe(max(0.0, run.started + self._db_ahead - job.run_at), key)
+        waited = run.started + self._db_ahead - job.run_at
+        self._waits.observe(waited if waited > 0 else 0.0, key)
         if job.attempt > 1:
             self._retries.inc(key)
         if self._woken_at:
@@ -126,6 +131,15 @@ class RunMetrics:
             self._acks.observe(at - run.ended)
         elif status == "queued":
             self._released.inc((job.queue, (outcome.reason if outcome is not None else None) or event))
+
+    def succeeded(self, runs: Iterable[Run], at: float) -> None:
+        """Record that the database has stored the success of *runs*; *at* is monotonic."""
+        for key, group in groupby(runs, _LABELS):
+            alike = list(group)
+            self._jobs.inc((*key, "done"), len(alike))
+            self._counted += len(alike)
+            self._runs.observe_all([run.ended - run.started for run in alike], key)
+            self._acks.observe_all([at - run.ended for run in alike])
 
     def flush(self) -> None:
         """Write the counts of stored runs to the files."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import gc
 import json
 import threading
 import time
@@ -547,3 +548,22 @@ async def test_a_call_for_which_there_is_no_thread_gives_back_all_its_jobs(
         slots.take([item(job_id, "a", "x.together_plain") for job_id in (1, 2, 3)])
     assert dict(sink.events()) == {1: "released", 2: "released", 3: "released"}
     assert (slots.running, slots.slots_used, calls) == ({}, 0, [])
+
+
+@pytest.mark.parametrize("own", [700, 3000, 0])
+async def test_large_claims_start_no_garbage_collection_and_the_applications_threshold_comes_back(board, own):
+    sink, before = Returned(), gc.get_threshold()
+    slots = executor(board, sink)
+    jobs = [claimed(n, "x.short") for n in range(1000)]
+    try:
+        gc.set_threshold(own)
+        gc.collect()
+        collections = gc.get_stats()
+        slots.take(jobs)
+        assert gc.get_stats() == collections
+        assert bool(gc.get_threshold()[0]) == bool(own)
+        await wait_until_async(lambda: len(sink.runs) == len(jobs))
+        slots.tick()
+        assert gc.get_threshold() == (own, *before[1:])
+    finally:
+        gc.set_threshold(*before)
