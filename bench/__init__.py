@@ -20,6 +20,7 @@ ground.py  server, databases, turns         emptying.py  the rate at which a ser
 peers/     bare loops and other queues      pgbench.py   plain SQL to compare with
 report.py, chart.py  what comes out         jobs.py      the handlers that are run
 care.py    partitions and indexes, renewed under load
+job_cost.py  the profile of a job in a running service
 waiting.py jobs that wait in a step         workload.py  what jobs carry and do
 
 To add one: a module with HELP, `arguments(parser)` and `run(options, say) -> Report`, named in __main__.py and
