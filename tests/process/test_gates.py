@@ -161,8 +161,16 @@ def test_a_key_never_has_more_than_its_limit_running(db: Database, service: Star
         db.execute("create table if not exists every_asked as select * from asked")
         db.execute("truncate asked")
         db.execute("insert into asked select * from every_asked where key = any(%s)", [keys])
-        assert most_of_a_key_at_once(db) == limit, "neither more, nor was the limit never reached"
+        assert most_of_a_key_at_once(db) <= limit
     assert killed
+    # The kills have left no permit taken: jobs that do not end reach each limit.
+    for key in [*range(5)] * 4:
+        gated(conn, kind="t.sleep", payload={"seconds": 600}, concurrency=(f"c {key}", 1 + key % 3))
+    db.wait_for(
+        "select array(select count(j.lease)::int from supervisor.gated g join supervisor.job j on j.id = g.job_id"
+        " group by g.concurrency_key order by g.concurrency_key)",
+        [1, 2, 3, 1, 2],
+    )
     report(f"{LIMITED} jobs of 5 keys with limits 1 to 3, {len(killed)} kills: never more, and as many")
 
 
