@@ -24,7 +24,8 @@ class _Producer:
         self._app = AsyncAbsurd(conn, queue_name=_QUEUE)
 
     async def one(self, n: int) -> None:
-        await self._app.spawn("steps", {"n": n, "note": NOTE}, queue=_QUEUE)
+        # Each kill costs a task one attempt, and by default it has five.
+        await self._app.spawn("steps", {"n": n, "note": NOTE}, queue=_QUEUE, max_attempts=1000)
 
     async def many(self, count: int) -> None:
         async with self._conn.transaction():
