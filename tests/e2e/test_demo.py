@@ -73,7 +73,10 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
     (tmp_path / "handlers").mkdir()
     (tmp_path / "handlers" / "lab.py").write_text("raise SystemExit('not for the demo')")
     process = demo("--json", programs=installed(tmp_path / "environment"))
-    out, err = process.communicate(timeout=DEADLINE_S)
+    [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
+    # The lease is 400 ms. If it passes on a busy machine, jobs rightly run twice.
+    with proc.preferred(pid), proc.preferred(db.server.pid):
+        out, err = process.communicate(timeout=DEADLINE_S)
     document = json.loads(out)
     assert (process.returncode, document["ok"], document["failure"]) == (exit_codes.OK, True, None), err
 

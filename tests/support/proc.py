@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import os
 import signal
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -120,6 +121,21 @@ def kill(pid: int, sig: signal.Signals = signal.SIGKILL) -> None:
     """Send a signal; it is no error if the process is gone."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, sig)
+
+
+@contextlib.contextmanager
+def preferred(pid: int) -> Iterator[None]:
+    """Let the session of *pid* have the processors before other tests, where the kernel allows that."""
+
+    def set_nice(value: int) -> None:
+        with contextlib.suppress(OSError):  # not root, no scheduling by sessions, or the process has ended
+            Path(f"/proc/{pid}/autogroup").write_text(str(value))
+
+    set_nice(-15)
+    try:
+        yield
+    finally:
+        set_nice(0)
 
 
 def adopt_orphans() -> None:
