@@ -421,3 +421,20 @@ def test_a_job_that_comes_back_waits_beside_the_one_added_meanwhile(db: Database
     assert not created
     assert third in (first, second)
     assert {job.id for job in worker.claim(5).jobs} == {first, second}
+
+
+def test_a_replacement_does_not_wait_for_a_producer_that_has_only_tried_the_key(db, conn):
+    """That producer waits for the job's row next, which the replacement has locked."""
+    job = enqueue(conn, "old", unique_key="k", **WAYS["queued"]).id
+    other = db.connect(autocommit=False)
+    other.execute("insert into supervisor.job (kind, unique_key) values ('tried', 'k')")
+    other.execute("delete from supervisor.job where kind = 'tried'")
+    conn.execute("set statement_timeout = '10s'; set lock_timeout = '20s'")
+    assert enqueue(conn, "new", unique_key="k", on_conflict="replace") == (job, False)
+    other.commit()
+    assert enqueue(conn, "third", unique_key="k") == (job, False)
+    assert db.rows("select kind from supervisor.job") == [("new",)]
+    with conn.transaction():
+        enqueue(conn, "new", unique_key="k", on_conflict="replace")
+        assert conn.execute("show lock_timeout").fetchone() == ("20s",)
+    assert db.value("select unique_key from supervisor.job") == "k"

@@ -289,10 +289,16 @@ begin
                 raise exception '%', v_problem using errcode = '22023';
             end if;
             if v_key is null and v_row_holds then
+                declare
+                    c_callers constant text := current_setting('lock_timeout');
                 begin
+                    -- Others take the key in the index first and this row second. To wait for them would deadlock.
+                    perform set_config('lock_timeout', '50ms', true);
                     update {schema}.job j set unique_key = p_unique_key where j.id = v_other;
-                exception when unique_violation then
-                    -- Another job took the key while this one ran. So this one goes on holding it in unique_hold.
+                    perform set_config('lock_timeout', c_callers, true);
+                exception when unique_violation or lock_not_available then
+                    -- Another job took the key while this one ran, or another transaction tries it. So this one goes on
+                    -- holding it in unique_hold.
                     v_row_holds := false;
                     v_held := true;
                 end;
