@@ -16,9 +16,8 @@ Elsewhere: the metrics (metrics/counters.py).
 """
 
 import time
+from collections import defaultdict
 from collections.abc import Iterable
-from itertools import groupby
-from operator import attrgetter
 from typing import Final
 
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
@@ -28,7 +27,6 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
 _LOOKED_FOR: Final = ("done", "failed", "dead", "crashed")
-_LABELS: Final = attrgetter("job.queue", "job.kind")
 
 
 class RunMetrics:
@@ -134,8 +132,10 @@ class RunMetrics:
 
     def succeeded(self, runs: Iterable[Run], at: float) -> None:
         """Record that the database has stored the success of *runs*; *at* is monotonic."""
-        for key, group in groupby(runs, _LABELS):
-            alike = list(group)
+        groups: dict[tuple[str, str], list[Run]] = defaultdict(list)
+        for run in runs:
+            groups[run.job.queue, run.job.kind].append(run)
+        for key, alike in groups.items():
             self._jobs.inc((*key, "done"), len(alike))
             self._counted += len(alike)
             self._runs.observe_all([run.ended - run.started for run in alike], key)
