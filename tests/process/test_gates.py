@@ -161,7 +161,7 @@ def test_a_key_never_has_more_than_its_limit_running(db: Database, service: Star
         db.execute("create table if not exists every_asked as select * from asked")
         db.execute("truncate asked")
         db.execute("insert into asked select * from every_asked where key = any(%s)", [keys])
-        assert most_of_a_key_at_once(db) <= limit
+        assert 1 <= most_of_a_key_at_once(db) <= limit
     assert killed
     # The kills have left no permit taken: jobs that do not end reach each limit.
     for key in [*range(5)] * 4:
