@@ -1,7 +1,7 @@
 """Keeps large claims from starting Python's garbage collector.
 
 The collector runs whenever there are some hundred objects more than at its last run. Each claim of hundreds of jobs
-would start it several times, in vain: a job's objects are freed without it. That is a seventh of a short job's time.
+would start it several times, in vain: a job's objects are freed without it.
 
 Always true: the application's own threshold is only added to, and it holds again when the backlog is gone.
 """
