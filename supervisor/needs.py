@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Final, overload
 from supervisor import adapters
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries.needs import Need
+from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
-from supervisor.db.steps import ask
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.outcome import MAX_NEED_BYTES
 from supervisor.model.payload import check_name, check_text
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
 
 __all__ = ["Need", "close_need", "needs", "open_need"]
 
@@ -100,6 +100,6 @@ def open_need(
     return adapters.of(conn).run(_changed(queue_schema(schema), "open_need", name=name))
 
 
-def _changed(schema: str, command: str, /, **arguments: object) -> Steps[bool]:
+def _changed(schema: str, command: str, /, **arguments: object) -> Operation[bool]:
     [row] = yield from ask(schema, command, **arguments)
     return bool(row[0])

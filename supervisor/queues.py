@@ -27,16 +27,16 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, overload
 from supervisor import adapters
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries.queues import QueueSettings
+from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
-from supervisor.db.steps import ask
 from supervisor.errors import InvalidJob, InvalidQueue
 from supervisor.model.job_options import check_int
 from supervisor.model.payload import check_name, check_text
 from supervisor.runtime.formatting import PERIODS
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 
@@ -144,7 +144,7 @@ def set_queue(
         raise InvalidQueue("max_running", "or rate_limit or max_per_worker must be given: there is nothing to set")
     where = queue_schema(schema)
 
-    def steps() -> Steps[None]:
+    def steps() -> Operation[None]:
         yield from ask(
             where, "set_queue", queue=queue, max_running=max_running, rate_limit=rate_limit, rate_period_s=period_s,
             max_per_worker=max_per_worker,
@@ -239,7 +239,7 @@ def _whether(
     """Send the command *name*. Return whether it has changed anything."""
     where = queue_schema(schema)
 
-    def steps() -> Steps[bool]:
+    def steps() -> Operation[bool]:
         [row] = yield from ask(where, name, **arguments)
         return bool(row[0])
 

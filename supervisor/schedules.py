@@ -42,8 +42,8 @@ from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.payload import EMPTY, check_text
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation, Row
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Row, Steps
 
 __all__ = [
     "Added",
@@ -408,7 +408,7 @@ def _send(
     """Send the command *name*. Return what *read* makes of the row that the database answers."""
     where = queue_schema(schema)
 
-    def steps() -> Steps[T]:
+    def steps() -> Operation[T]:
         return read((yield from schedules_sql.command(where, name, **arguments)))
 
     return adapters.of(conn, InvalidSchedule).run(steps())

@@ -16,14 +16,14 @@ from asyncpg.exceptions import InterfaceError
 from asyncpg.pool import PoolConnectionProxy
 
 from supervisor.adapters.base import IN_TRANSACTION, AsyncAdapter
-from supervisor.adapters.steps import Listen, Notice, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import DriverStep, Rows, Statement
+    from supervisor.adapters.operation import DriverInstruction, Rows, Statement
 
 
-def adapt(conn: object) -> Connection | None:
+def adapt(conn: object) -> AsyncpgAdapter | None:
     """The adapter for *conn*. None if it is not a connection of asyncpg."""
     if not isinstance(conn, Plain | PoolConnectionProxy):
         return None
@@ -34,10 +34,10 @@ def adapt(conn: object) -> Connection | None:
         raise InvalidJob("conn", "is an asyncpg connection that was released back to its pool") from None
     if closed:
         raise InvalidJob("conn", "is an asyncpg connection that is closed")
-    return Connection(found)
+    return AsyncpgAdapter(found)
 
 
-class Connection(AsyncAdapter):
+class AsyncpgAdapter(AsyncAdapter):
     """A connection of asyncpg."""
 
     def __init__(self, conn: Any) -> None:
@@ -53,7 +53,7 @@ class Connection(AsyncAdapter):
         return bool(self._conn.is_in_transaction())
 
     @property
-    def listener(self) -> Connection:
+    def listener(self) -> AsyncpgAdapter:
         return self
 
     @property
@@ -68,11 +68,11 @@ class Connection(AsyncAdapter):
         block: AbstractAsyncContextManager[Any] = self.by_hand() if self.in_transaction else self._conn.transaction()
         return block
 
-    async def _take_driver(self, step: DriverStep) -> None:
+    async def _take_driver(self, step: DriverInstruction) -> None:
         match step:
             case Listen(channel):
                 await self._conn.add_listener(channel, self._heard)
-            case Notice(seconds):
+            case AwaitNotification(seconds):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._news.wait()

@@ -5,7 +5,7 @@
 
 Each adapter implements `fetch`, which sends one statement, and `block`.
 
-Elsewhere: the steps (steps.py); how the adapter for a connection is found (__init__.py).
+Elsewhere: the steps (operation.py); how the adapter for a connection is found (__init__.py).
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
-from supervisor.adapters.steps import Block, Statement, drive, drive_async
+from supervisor.adapters.operation import Block, Statement, drive, drive_async
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import DriverStep, Rows, Step, Steps
+    from supervisor.adapters.operation import DriverInstruction, Instruction, Operation, Rows
 
 T = TypeVar("T")
 
@@ -73,7 +73,7 @@ class Adapter(ABC):
         return None
 
     @abstractmethod
-    def run(self, steps: Steps[T]) -> T | Coroutine[Any, Any, T]:
+    def run(self, steps: Operation[T]) -> T | Coroutine[Any, Any, T]:
         """Run *steps* and return their result, or a coroutine for it if `is_async`."""
 
 
@@ -82,7 +82,7 @@ class SyncAdapter(Adapter):
 
     is_async = False
 
-    def run(self, steps: Steps[T]) -> T:
+    def run(self, steps: Operation[T]) -> T:
         return drive(steps, self._take)
 
     @abstractmethod
@@ -96,7 +96,7 @@ class SyncAdapter(Adapter):
         An exception undoes the writes of the block and is raised again.
         """
 
-    def _take_driver(self, step: DriverStep) -> None:
+    def _take_driver(self, step: DriverInstruction) -> None:
         """Carry out a step that only some drivers support."""
         raise NotImplementedError(type(step).__name__)
 
@@ -104,7 +104,7 @@ class SyncAdapter(Adapter):
         """A block that holds only steps, and no writes of the caller."""
         return self.block()
 
-    def _take(self, step: Step) -> Any:
+    def _take(self, step: Instruction) -> Any:
         if isinstance(step, Statement):
             return self.fetch(step)
         if not isinstance(step, Block):
@@ -134,7 +134,7 @@ class AsyncAdapter(Adapter):
 
     is_async = True
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run(self, steps: Operation[T]) -> T:
         return await drive_async(steps, self._take)
 
     @abstractmethod
@@ -145,7 +145,7 @@ class AsyncAdapter(Adapter):
     def block(self) -> AbstractAsyncContextManager[Any]:
         """See SyncAdapter.block."""
 
-    async def _take_driver(self, step: DriverStep) -> None:
+    async def _take_driver(self, step: DriverInstruction) -> None:
         """See SyncAdapter._take_driver."""
         raise NotImplementedError(type(step).__name__)
 
@@ -165,7 +165,7 @@ class AsyncAdapter(Adapter):
             raise
         await self.fetch(Statement(commit))
 
-    async def _take(self, step: Step) -> Any:
+    async def _take(self, step: Instruction) -> Any:
         if isinstance(step, Statement):
             return await self.fetch(step)
         if not isinstance(step, Block):

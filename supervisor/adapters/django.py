@@ -24,15 +24,15 @@ from psycopg.conninfo import make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import SyncAdapter
-from supervisor.adapters.driver import in_transaction
-from supervisor.adapters.steps import Statement
+from supervisor.adapters.operation import Statement
+from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Rows
+    from supervisor.adapters.operation import Rows
 
 
-def adapt(conn: object) -> Connection | None:
+def adapt(conn: object) -> DjangoAdapter | None:
     """The adapter for *conn*. None if it is not a connection of Django."""
     # Django uses the same proxy class for caches. Caches have no vendor.
     if not (isinstance(conn, BaseDatabaseWrapper) or (isinstance(conn, ConnectionProxy) and hasattr(conn, "vendor"))):
@@ -42,7 +42,7 @@ def adapt(conn: object) -> Connection | None:
         raise InvalidJob("conn", f"is Django's connection {wrapper.alias!r} to {wrapper.vendor}: must be PostgreSQL")
     if wrapper.closed_in_transaction:
         raise InvalidJob("conn", f"is Django's connection {wrapper.alias!r}, closed inside an atomic block")
-    return Connection(wrapper)
+    return DjangoAdapter(wrapper)
 
 
 def address(wrapper: Any) -> str:
@@ -62,7 +62,7 @@ def own_transaction(alias: str) -> Iterator[Any]:
         RuntimeError: The caller is in `atomic()` already, so that the end of this block would not commit.
     """
     with transaction.atomic(using=alias, durable=True):
-        conn = Connection(connections[alias])
+        conn = DjangoAdapter(connections[alias])
         conn.fetch(Statement("select"))  # begins the transaction, so that further blocks are savepoints
         yield conn.driver
 
@@ -94,7 +94,7 @@ def undone(alias: str) -> Iterator[None]:
         transaction.set_rollback(True, using=alias)
 
 
-class Connection(SyncAdapter):
+class DjangoAdapter(SyncAdapter):
     """A connection of Django. There is no async one, because Django's transactions are sync only."""
 
     def __init__(self, wrapper: Any) -> None:
@@ -110,7 +110,7 @@ class Connection(SyncAdapter):
         return not self._wrapper.get_autocommit() or in_transaction(self._wrapper.connection)
 
     @property
-    def listener(self) -> psycopg.Sync | psycopg.Async | None:
+    def listener(self) -> psycopg.PsycopgAdapter | psycopg.PsycopgAsyncAdapter | None:
         return psycopg.adapt(self.driver)
 
     def fetch(self, statement: Statement) -> Rows:

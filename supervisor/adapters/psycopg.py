@@ -20,10 +20,10 @@ from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Programmin
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter
-from supervisor.adapters.steps import Copy, Listen, Notice, Statement, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import DriverStep, Rows
+    from supervisor.adapters.operation import DriverInstruction, Rows
 
 _IDLE: Final = pq.TransactionStatus.IDLE
 _NO_PIPELINE: Final = pq.PipelineStatus.OFF
@@ -31,11 +31,11 @@ _NO_PIPELINE: Final = pq.PipelineStatus.OFF
 _encoded = cache(str.encode)
 
 
-def adapt(conn: object) -> Sync | Async | None:
+def adapt(conn: object) -> PsycopgAdapter | PsycopgAsyncAdapter | None:
     """The adapter for *conn*. None if it is not a connection of psycopg."""
     if isinstance(conn, Connection):
-        return Sync(conn)
-    return Async(conn) if isinstance(conn, AsyncConnection) else None
+        return PsycopgAdapter(conn)
+    return PsycopgAsyncAdapter(conn) if isinstance(conn, AsyncConnection) else None
 
 
 @contextmanager
@@ -58,7 +58,7 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
         session.notice_handler, session.notify_handler = handlers
 
 
-class Sync(SyncAdapter):
+class PsycopgAdapter(SyncAdapter):
     """A Connection."""
 
     part_bytes = MAX_DOCUMENT_BYTES
@@ -72,7 +72,7 @@ class Sync(SyncAdapter):
         return self._conn
 
     @property
-    def listener(self) -> Sync:
+    def listener(self) -> PsycopgAdapter:
         return self
 
     @property
@@ -98,7 +98,7 @@ class Sync(SyncAdapter):
                 return []
             raise
 
-    def _take_driver(self, step: DriverStep) -> None:
+    def _take_driver(self, step: DriverInstruction) -> None:
         conn = self._conn
         match step:
             case Copy(text, pieces):
@@ -109,7 +109,7 @@ class Sync(SyncAdapter):
                 self._commits_itself = conn.autocommit
                 conn.autocommit = True
                 self.fetch(Statement(f'listen "{channel}"'))
-            case Notice(seconds):
+            case AwaitNotification(seconds):
                 for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):
@@ -127,7 +127,7 @@ class Sync(SyncAdapter):
             yield
 
 
-class Async(AsyncAdapter):
+class PsycopgAsyncAdapter(AsyncAdapter):
     """An AsyncConnection."""
 
     part_bytes = MAX_DOCUMENT_BYTES
@@ -141,7 +141,7 @@ class Async(AsyncAdapter):
         return self._conn
 
     @property
-    def listener(self) -> Async:
+    def listener(self) -> PsycopgAsyncAdapter:
         return self
 
     @property
@@ -167,7 +167,7 @@ class Async(AsyncAdapter):
                 return []
             raise
 
-    async def _take_driver(self, step: DriverStep) -> None:
+    async def _take_driver(self, step: DriverInstruction) -> None:
         conn = self._conn
         match step:
             case Copy(text, pieces):
@@ -178,7 +178,7 @@ class Async(AsyncAdapter):
                 self._commits_itself = conn.autocommit
                 await conn.set_autocommit(True)
                 await self.fetch(Statement(f'listen "{channel}"'))
-            case Notice(seconds):
+            case AwaitNotification(seconds):
                 async for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):

@@ -22,36 +22,36 @@ from sqlalchemy.exc import UnboundExecutionError
 
 from supervisor.adapters import of
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
-from supervisor.adapters.driver import in_transaction
+from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.adapters.base import Adapter
-    from supervisor.adapters.steps import Rows, Statement, Steps
+    from supervisor.adapters.operation import Operation, Rows, Statement
 
 T = TypeVar("T")
 
 
-def adapt(conn: object) -> Sync | Async | None:
+def adapt(conn: object) -> SqlAlchemyAdapter | SqlAlchemyAsyncAdapter | None:
     """The adapter for *conn*. None if it is not a connection or session of SQLAlchemy."""
     if isinstance(conn, Plain):
-        return Sync(_usable(conn, conn))
+        return SqlAlchemyAdapter(_usable(conn, conn))
     orm, aio = sys.modules.get("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
     found: Any = conn
     if orm is not None:
         if isinstance(found, orm.scoped_session):
             found = found.registry()
         if isinstance(found, orm.Session):
-            return Sync(_usable(found, found))
+            return SqlAlchemyAdapter(_usable(found, found))
     if aio is not None:
         if isinstance(found, aio.async_scoped_session):
             found = found.registry()
         if isinstance(found, aio.AsyncConnection):
             if found.sync_connection is None:
                 raise InvalidJob("conn", "is a SQLAlchemy AsyncConnection that is not started: use `async with`")
-            return Async(_usable(found, found.sync_connection))
+            return SqlAlchemyAsyncAdapter(_usable(found, found.sync_connection))
         if isinstance(found, aio.AsyncSession):
-            return Async(_usable(found, found.sync_session))
+            return SqlAlchemyAsyncAdapter(_usable(found, found.sync_session))
     return None
 
 
@@ -78,7 +78,7 @@ def _usable(conn: Any, sync: Any) -> Any:
     return conn
 
 
-class Sync(SyncAdapter):
+class SqlAlchemyAdapter(SyncAdapter):
     """A Connection or Session."""
 
     def __init__(self, conn: Any) -> None:
@@ -126,15 +126,17 @@ class Sync(SyncAdapter):
                 yield
 
 
-class Async(AsyncAdapter):
-    """An AsyncConnection or AsyncSession. It runs the code of `Sync` in its greenlet."""
+class SqlAlchemyAsyncAdapter(AsyncAdapter):
+    """An AsyncConnection or AsyncSession. It runs the code of `SqlAlchemyAdapter` in its greenlet."""
 
     def __init__(self, conn: Any) -> None:
         self._conn = conn
 
     @property
-    def _sync(self) -> Sync:
-        return Sync(self._conn.sync_session if hasattr(self._conn, "sync_session") else self._conn.sync_connection)
+    def _sync(self) -> SqlAlchemyAdapter:
+        return SqlAlchemyAdapter(
+            self._conn.sync_session if hasattr(self._conn, "sync_session") else self._conn.sync_connection
+        )
 
     @property
     def driver(self) -> Any:
@@ -148,12 +150,12 @@ class Async(AsyncAdapter):
     def listener(self) -> Adapter | None:
         return None if hasattr(self._conn, "sync_session") else _listener(self)
 
-    async def run(self, steps: Steps[T]) -> T:
-        result: T = await self._conn.run_sync(lambda sync: Sync(sync).run(steps))
+    async def run(self, steps: Operation[T]) -> T:
+        result: T = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).run(steps))
         return result
 
     async def fetch(self, statement: Statement) -> Rows:
-        rows: Rows = await self._conn.run_sync(lambda sync: Sync(sync).fetch(statement))
+        rows: Rows = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).fetch(statement))
         return rows
 
     @asynccontextmanager
@@ -170,7 +172,7 @@ class Async(AsyncAdapter):
             await self._conn.run_sync(lambda _: block.__exit__(None, None, None))
 
 
-def _listener(conn: Sync | Async) -> Adapter | None:
+def _listener(conn: SqlAlchemyAdapter | SqlAlchemyAsyncAdapter) -> Adapter | None:
     """The listener of the driver's own connection. None if the driver has no adapter here."""
     try:
         return of(conn.driver).listener

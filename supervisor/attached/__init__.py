@@ -4,7 +4,7 @@
                  |                                       |
                keeper.py  starts it, watches it, and starts it again
                  |
-               process.py --settings--> `python -m supervisor.cli.attached`, the usual parent with its workers
+               service_process.py --settings--> `python -m supervisor.cli.attached`, the usual parent with its workers
                           <--ready, or why not--
 
 Always true: the service is a process of its own, with a session of its own. So no signal handler of the application is

@@ -53,7 +53,7 @@ class ApplicationService:
 
     def __enter__(self) -> Self:
         from supervisor.attached.keeper import Keeper
-        from supervisor.attached.process import Order
+        from supervisor.attached.service_process import Order
         from supervisor.db.chosen import database
         from supervisor.db.queries.operator import refusals
         from supervisor.db.schema.migrate import migrate

@@ -15,7 +15,7 @@ import time
 from multiprocessing.connection import Pipe
 from typing import Final
 
-from supervisor.attached.process import AttachedProcess, Order, hold, let_go
+from supervisor.attached.service_process import AttachedProcess, Order, hold, let_go
 from supervisor.attached.turn import Turn
 from supervisor.errors import SupervisorError
 from supervisor.runtime.secrets import mask

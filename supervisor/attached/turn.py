@@ -18,7 +18,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from supervisor.attached.process import hold, let_go
+from supervisor.attached.service_process import hold, let_go
 
 if TYPE_CHECKING:
     from supervisor.settings import Settings

@@ -19,7 +19,6 @@ from supervisor.cli import debezium as debezium_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
-from supervisor.cli.batches import JobCommand
 from supervisor.cli.bulk_command import command
 from supervisor.cli.dashboard import dashboard
 from supervisor.cli.database import database
@@ -27,12 +26,13 @@ from supervisor.cli.demo import demo
 from supervisor.cli.doctor import doctor
 from supervisor.cli.drain import drain
 from supervisor.cli.enqueue import enqueue
-from supervisor.cli.failures import report, report_fault, say
+from supervisor.cli.error_report import report, report_fault, say
+from supervisor.cli.failures import failures
 from supervisor.cli.files import files
-from supervisor.cli.job_commands import Cancel, ReleaseOrder, Reschedule, Retry
-from supervisor.cli.job_failures import failures
+from supervisor.cli.job_commands import CancelCommand, ReleaseOrderCommand, RescheduleCommand, RetryCommand
 from supervisor.cli.job_logs import logs
 from supervisor.cli.jobs import list_, show
+from supervisor.cli.matching_jobs import JobCommand
 from supervisor.cli.mcp import mcp
 from supervisor.cli.queues import list_ as list_queues
 from supervisor.cli.queues import pause, resume, set_, unset
@@ -89,8 +89,11 @@ jobs.command("list")(list_)
 for _command in (show, story, logs, answer, failures):
     jobs.command()(_command)
 _job_commands: dict[str, type[JobCommand]] = {
-    "retry": Retry, "cancel": Cancel, "reschedule": Reschedule, "release-order": ReleaseOrder,
-}  # fmt: skip
+    "retry": RetryCommand,
+    "cancel": CancelCommand,
+    "reschedule": RescheduleCommand,
+    "release-order": ReleaseOrderCommand,
+}
 for _name, _kind in _job_commands.items():
     jobs.command(_name)(command(_kind))
 app.add_typer(jobs)

@@ -3,7 +3,7 @@
 It logs to the owner's stderr, and what handlers print goes to the owner's stdout. Its exit codes are those of
 `supervisor run`.
 
-Elsewhere: the owner's side (attached/process.py).
+Elsewhere: the owner's side (attached/service_process.py).
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from typing import TYPE_CHECKING
 
-from supervisor.cli.failures import exit_code, report_fault
-from supervisor.cli.service import leave, prepare, run_parent, set_up_log
+from supervisor.cli.common import leave, prepare, run_parent, set_up_log
+from supervisor.cli.error_report import exit_code, report_fault
 from supervisor.db.chosen import database
 from supervisor.errors import DatabaseUnavailable, SupervisorError
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.systemd import Systemd
 
 if TYPE_CHECKING:
-    from supervisor.attached.process import Order
+    from supervisor.attached.service_process import Order
     from supervisor.parent.service import Parent
 
 

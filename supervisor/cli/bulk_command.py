@@ -9,7 +9,7 @@ Always true: the class of a command defines only its texts, its job states and i
 other options and ask for a confirmation in the same way. A command fails exactly if it did not change a job that was
 given by id, or left a job alone.
 
-Elsewhere: the commands (job_commands.py); which jobs (selection.py); confirmation and batches (batches.py).
+Elsewhere: the commands (job_commands.py); which jobs (selection.py); confirmation and batches (matching_jobs.py).
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from supervisor.cli.batches import JobCommand, carry_out, look
-from supervisor.cli.failures import say
+from supervisor.cli.error_report import say
+from supervisor.cli.matching_jobs import JobCommand, carry_out, look
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema, Yes
-from supervisor.cli.selection import Selection, choices
+from supervisor.cli.selection import JobSelection, choices
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def command(kind: type[JobCommand]) -> Callable[..., None]:
     """
 
     def run(**options: Any) -> None:
-        _give(_made(kind, options), _made(Selection, options), _made(How, options))
+        _give(_made(kind, options), _made(JobSelection, options), _made(How, options))
 
     run.__doc__ = kind.__doc__
     vars(run)["__signature__"] = Signature(list(_options(kind)))
@@ -72,7 +72,7 @@ def _made(part: type[T], options: Mapping[str, Any]) -> T:
 
 def _options(kind: type[JobCommand]) -> Iterator[Parameter]:
     states = choices(kind.statuses)
-    selecting = dict(_parameters(Selection))
+    selecting = dict(_parameters(JobSelection))
     yield selecting.pop("ids")
     if "dead" not in kind.statuses:
         del selecting["failure"]
@@ -87,9 +87,9 @@ def _options(kind: type[JobCommand]) -> Iterator[Parameter]:
     yield from _parameters(How).values()
 
 
-def _give(given: JobCommand, selection: Selection, how: How) -> None:
+def _give(given: JobCommand, selection: JobSelection, how: How) -> None:
     from supervisor.cli import output
-    from supervisor.cli.service import load
+    from supervisor.cli.common import load
 
     wanted = selection.filter(given.statuses)
     settings = load(database_url=how.database_url, schema=how.schema)

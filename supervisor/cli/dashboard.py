@@ -21,12 +21,12 @@ def dashboard(
     """Serve the dashboard until SIGTERM or SIGINT. This command runs no jobs; `supervisor run` does."""
     import uvloop
 
-    from supervisor.cli.service import load
+    from supervisor.cli.common import load
     from supervisor.dashboard import require_packages
     from supervisor.db.chosen import database
 
     require_packages()
-    from supervisor.dashboard.server import serve
+    from supervisor.dashboard.http_server import serve
 
     settings = load(
         dashboard_host=host,

@@ -37,8 +37,8 @@ def debezium(
     schema: Schema = None,
 ) -> None:
     """Print the role, the publication and the connector that Debezium needs for this database. Changes nothing."""
-    from supervisor.cli.failures import say, wrong_use
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import say, wrong_use
     from supervisor.db.queries import debezium as debezium_sql
     from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
     from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
@@ -91,8 +91,8 @@ def switch(
 ) -> None:
     """Let Debezium or relays send the events of all producers. Run it as the owner of the schema."""
     from supervisor.cli import output
-    from supervisor.cli.failures import wrong_use
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import wrong_use
     from supervisor.db.queries import debezium as debezium_sql
 
     if mode is Mode.RELAY and max_bytes is not None:

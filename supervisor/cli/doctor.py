@@ -84,11 +84,11 @@ def _examine(settings: Settings, role: Purpose, long_s: float) -> Report:
 
     from supervisor.cli.kinds import kinds
     from supervisor.db.chosen import database
-    from supervisor.doctor import Finding, Level, Limits, Report
+    from supervisor.doctor import Finding, Level, Report, Thresholds
 
     known, reason = kinds(settings.handlers) if role is Purpose.WORKER else (None, "")
     with database(settings) as url:
-        report = asyncio.run(_ask(settings, url, role, Limits(long_s=long_s, very_long_s=12 * long_s), known))
+        report = asyncio.run(_ask(settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
     if not reason:
         return report
     what = f"the handlers ({', '.join(settings.handlers)}) cannot be imported here: {reason}"
@@ -98,10 +98,10 @@ def _examine(settings: Settings, role: Purpose, long_s: float) -> Report:
 
 async def _ask(settings: Settings, url: str, role: Purpose, limits: object, known: frozenset[str] | None) -> Report:
     from supervisor.db.queries.doctor import asking
-    from supervisor.doctor import Limits, examine
+    from supervisor.doctor import Thresholds, examine
     from supervisor.errors import DatabaseUnavailable
 
-    assert isinstance(limits, Limits)
+    assert isinstance(limits, Thresholds)
     direct = settings.listen_database_url
     address = (direct.get_secret_value() if direct else url) if role is Purpose.WORKER else None
     try:

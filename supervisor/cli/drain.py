@@ -36,8 +36,8 @@ def drain(
     import signal
 
     from supervisor.cli import output
-    from supervisor.cli.failures import CommandFailed
-    from supervisor.cli.service import load
+    from supervisor.cli.common import load
+    from supervisor.cli.error_report import CommandFailed
 
     settings = load(run_dir=run_dir)
     found = _choose(settings.run_dir, pid)
@@ -74,7 +74,7 @@ def drain(
 
 
 def _choose(run_dir: Path, pid: int | None) -> dict[str, Any]:
-    from supervisor.cli.failures import CommandFailed
+    from supervisor.cli.error_report import CommandFailed
     from supervisor.parent.reporting.runfile import living
 
     found = living(run_dir)

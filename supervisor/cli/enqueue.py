@@ -134,7 +134,7 @@ def enqueue(
 ) -> None:
     """Add one job."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import declared
     from supervisor.db.queries.operator import refusals
@@ -208,7 +208,7 @@ def no_handler(kind: str, running: Collection[str]) -> str:
 
 def read_option(name: str, text: str, read: Any) -> Any:
     """The value that *read* makes of *text*. A ValueError becomes an error of the option *name*."""
-    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.error_report import wrong_use
 
     try:
         return read(text)

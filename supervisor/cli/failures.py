@@ -1,92 +1,56 @@
-"""What a command prints when it fails, and its exit code.
+"""`supervisor jobs failures`: print what has gone wrong, each failure once, with its numbers of jobs.
 
-    an expected failure    one line on stderr with the remedy, and its exit code (runtime/exit_codes.py)
-    a bug in this program  its traceback, exit code 70
-
-Always true: no line contains a password.
+Elsewhere: which errors are one failure (db/queries/failures.py); retrying all jobs of one (job_commands.py).
 """
 
-import sys
-import traceback
+from __future__ import annotations
 
-from supervisor.errors import (
-    BrokerRefused,
-    DatabaseUnavailable,
-    HandlersFailed,
-    InvalidHandler,
-    InvalidJob,
-    InvalidQueue,
-    InvalidSchedule,
-    SchemaMissing,
-    SchemaTooNew,
-    SettingsInvalid,
-    SupervisorError,
-)
-from supervisor.runtime import exit_codes
-from supervisor.runtime.secrets import mask
+from typing import Annotated
+
+import typer
+
+from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 
-class CommandFailed(SupervisorError):
-    """A command failed. The text says why, and what to do."""
+def failures(
+    limit: Annotated[
+        int, typer.Option("--limit", "-n", min=1, max=1000, help="Print at most this many failures.")
+    ] = 20,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """List what dead and retried jobs have failed of, the latest failure first."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.db.queries import failures as failures_sql
 
-    def __init__(self, text: str, code: int = exit_codes.FAILED) -> None:
-        super().__init__(text, code)
-        self.text = text
-        self.code = code
-
-    def __str__(self) -> str:
-        return self.text
-
-
-def wrong_use(what: str, why: str) -> CommandFailed:
-    """The error for an option or argument that cannot be used as it was given."""
-    return CommandFailed(f"{what} {why}", exit_codes.USAGE)
-
-
-_CODES: dict[type[SupervisorError], int] = {
-    DatabaseUnavailable: exit_codes.UNAVAILABLE,
-    InvalidJob: exit_codes.USAGE,
-    InvalidQueue: exit_codes.USAGE,
-    InvalidSchedule: exit_codes.USAGE,
-    SettingsInvalid: exit_codes.CONFIG,
-    BrokerRefused: exit_codes.CONFIG,
-    SchemaMissing: exit_codes.CONFIG,
-    SchemaTooNew: exit_codes.CONFIG,
-    HandlersFailed: exit_codes.CONFIG,
-    InvalidHandler: exit_codes.CONFIG,
-}
-
-
-def exit_code(error: SupervisorError) -> int:
-    """The exit code for *error*."""
-    if isinstance(error, CommandFailed):
-        return error.code
-    return next((code for kind, code in _CODES.items() if isinstance(error, kind)), exit_codes.FAILED)
-
-
-def one_line(error: SupervisorError) -> str:
-    """*error* as one line for the user, without passwords."""
-    text = str(error)
-    if isinstance(error, DatabaseUnavailable):
-        done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
-        text = f"{text}{done}: is the server up, and is SUPERVISOR_DATABASE_URL right?"
-    return mask(" ".join(text.split()))
-
-
-def report(error: SupervisorError) -> int:
-    """Print *error* on stderr and return its exit code."""
-    say(one_line(error))
-    return exit_code(error)
-
-
-def report_fault() -> int:
-    """Print the unexpected exception that is being handled, with its traceback, and return the exit code."""
-    sys.stderr.write(mask(traceback.format_exc()))
-    say("this is a bug in the program: please report it with the lines above")
-    return exit_codes.SOFTWARE
-
-
-def say(line: str) -> None:
-    """Print a line on stderr that starts with the program's name."""
-    sys.stderr.write(f"supervisor: {line}\n")
-    sys.stderr.flush()
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        found = failures_sql.failures(conn, settings.schema_, limit=limit)
+    if as_json:
+        output.print_json({"failures": [one.document() for one in found], "counted": failures_sql.MOST_COUNTED})
+        return
+    out = output.console()
+    if not found:
+        out.print("no job has failed", style="dim")
+        return
+    columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
+    table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
+    table.title = None
+    for one in found:
+        table.add_row(
+            one.id,
+            output.cell(failures_sql.counted(one.dead), "bold red" if one.dead else ""),
+            failures_sql.counted(one.retried),
+            f"{failures_sql.counted(one.last_hour)} {one.trend}",
+            output.ago(one.last_at),
+            output.ago(one.first_at),
+            output.cell(one.kind),
+            output.cell(f"{one.text} in {one.place}" if one.place else one.text),
+        )
+    out.print(table)
+    if found[0].failures > len(found):
+        out.print(f"{found[0].failures - len(found)} more: --limit", style="dim")
+    if any(one.dead for one in found):
+        out.print("retry all dead jobs of one: supervisor jobs retry --failure FAILURE", style="dim")

@@ -3,8 +3,8 @@
 Always true: a command counts what the database answers for each batch. So it reports what was done, not what was asked
 for.
 
-Elsewhere: shared options and exit codes (bulk_command.py); how a command is applied to many jobs (batches.py); the
-statements (db/queries/job_commands.py).
+Elsewhere: shared options and exit codes (bulk_command.py); how a command is applied to many jobs (matching_jobs.py);
+the statements (db/queries/job_commands.py).
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli import trial
-from supervisor.cli.batches import Answered, JobCommand
-from supervisor.cli.failures import wrong_use
+from supervisor.cli.error_report import wrong_use
+from supervisor.cli.matching_jobs import Answered, JobCommand
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.runtime.formatting import ago, count, length
@@ -25,7 +25,7 @@ from supervisor.runtime.formatting import ago, count, length
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
     from supervisor.db.queries.operator import Filter
     from supervisor.settings import Settings
 
@@ -35,7 +35,7 @@ _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _TOLD_ONE_BY_ONE = 20
 
 
-class Retry(JobCommand):
+class RetryCommand(JobCommand):
     """Put dead or cancelled jobs back into their queues, with their counts reset.
 
     A job with steps goes on after the steps that it has finished.
@@ -91,7 +91,7 @@ class Retry(JobCommand):
             trial.canary(settings, ids, wanted, self._canary, as_json=as_json)
         return self._rehearse is not None or self._canary is not None
 
-    def steps(self, schema: str, batch: list[int]) -> Steps[Answered]:
+    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         back, taken = yield from job_commands.retry(schema, batch, self._start)
@@ -106,7 +106,7 @@ class Retry(JobCommand):
         out.print(f"{count(self._retried)} put back", style="green" if self._retried else "yellow")
 
 
-class Cancel(JobCommand):
+class CancelCommand(JobCommand):
     """Take queued jobs out of their queues, and ask the handlers of running jobs to stop."""
 
     word = "cancel"
@@ -130,7 +130,7 @@ class Cancel(JobCommand):
         self._kill_s = patience_s if force else None
         self._became: Counter[str] = Counter()
 
-    def steps(self, schema: str, batch: list[int]) -> Steps[Answered]:
+    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.cancel(schema, batch, kill_s=self._kill_s)
@@ -148,7 +148,7 @@ class Cancel(JobCommand):
         out.print(f"{count(cancelled)} cancelled{told}", style="green" if cancelled + asked else "yellow")
 
 
-class Reschedule(JobCommand):
+class RescheduleCommand(JobCommand):
     """Change when queued jobs are due: now, or as --in or --at says. Running jobs are left alone."""
 
     word = "reschedule"
@@ -175,7 +175,7 @@ class Reschedule(JobCommand):
         self._at: datetime | None = None if at is None else read_option("--at", at, point)
         self._moved: dict[int, datetime] = {}
 
-    def steps(self, schema: str, batch: list[int]) -> Steps[Answered]:
+    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.reschedule(schema, batch, at=self._at, delay_s=self._delay_s)
@@ -194,7 +194,7 @@ class Reschedule(JobCommand):
         out.print(f"{count(len(self._moved))} given another time{due}", style="green")
 
 
-class ReleaseOrder(JobCommand):
+class ReleaseOrderCommand(JobCommand):
     """Free the ordering keys that dead jobs hold (on_dead="hold"), so that the next jobs can run."""
 
     word = "release the keys of"
@@ -205,7 +205,7 @@ class ReleaseOrder(JobCommand):
         super().__init__()
         self._released = 0
 
-    def steps(self, schema: str, batch: list[int]) -> Steps[Answered]:
+    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.release_order(schema, batch)

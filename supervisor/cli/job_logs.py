@@ -28,8 +28,8 @@ def logs(
 ) -> None:
     """Show what the handler of one job has logged in each run, also while it runs."""
     from supervisor.cli import output
+    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
-    from supervisor.cli.service import connection, load
     from supervisor.db.queries import operator as operator_sql
     from supervisor.db.queries.logs import MOST_RUNS, job_logs
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.table import Table
 
-    from supervisor.cli.failures import CommandFailed
+    from supervisor.cli.error_report import CommandFailed
     from supervisor.db.queries.gates import JobGate
     from supervisor.model.forecast import Forecast
     from supervisor.story import HandlerStep
@@ -45,7 +45,7 @@ def list_(
 ) -> None:
     """List jobs, the latest first."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import dashboard as dashboard_sql
 
     wanted = chosen(status, STATUSES, queue, kind, failure)
@@ -87,7 +87,7 @@ def list_(
 
 def no_such_job(job_id: int, schema: str) -> CommandFailed:
     """The error for an id that the schema does not have."""
-    from supervisor.cli.failures import CommandFailed
+    from supervisor.cli.error_report import CommandFailed
 
     return CommandFailed(
         f"job {job_id} is not in schema {schema!r}: it never existed, or it was deleted after "
@@ -104,7 +104,7 @@ def show(
 ) -> None:
     """Show one job in full: its payload, its times, and the errors of its attempts."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import needs as needs_sql

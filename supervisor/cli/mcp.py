@@ -49,7 +49,7 @@ code. Repeat the call with this code as `confirm` to make the change."""
 _CONFIRM: Final = {"type": "string", "description": "The code of the dry run. Leave it out to make the dry run."}
 
 
-class Role(StrEnum):
+class ToolAccess(StrEnum):
     """What the assistant may do."""
 
     READER = "reader"
@@ -58,13 +58,13 @@ class Role(StrEnum):
 
 def mcp(
     role: Annotated[
-        Role, typer.Option(help="reader: only tools that read. operator: also those that change jobs and queues.")
-    ] = Role.READER,
+        ToolAccess, typer.Option(help="reader: only tools that read. operator: also those that change jobs and queues.")
+    ] = ToolAccess.READER,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
     """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol)."""
-    from supervisor.cli.service import load
+    from supervisor.cli.common import load
     from supervisor.errors import SettingsInvalid
     from supervisor.runtime.package import extra_command
 
@@ -75,7 +75,7 @@ def mcp(
     asyncio.run(_serve(role, {name: value for name, value in given.items() if value is not None}))
 
 
-async def _serve(role: Role, environment: Mapping[str, str]) -> None:
+async def _serve(role: ToolAccess, environment: Mapping[str, str]) -> None:
     from mcp.server.stdio import stdio_server
 
     server = _server(Desk(role, {**os.environ, **environment}), role)
@@ -83,7 +83,7 @@ async def _serve(role: Role, environment: Mapping[str, str]) -> None:
         await server.run(read, write, server.create_initialization_options())
 
 
-def _server(desk: Desk, role: Role) -> Server[Any]:
+def _server(desk: Desk, role: ToolAccess) -> Server[Any]:
     from mcp import types
     from mcp.server.lowlevel import Server
 
@@ -106,7 +106,7 @@ def _server(desk: Desk, role: Role) -> Server[Any]:
         answer = await desk.call(params.name, params.arguments or {})
         return types.CallToolResult(content=[types.TextContent(text=answer.text)], is_error=answer.failed)
 
-    instructions = _INSTRUCTIONS + (_CHANGES if role is Role.OPERATOR else "")
+    instructions = _INSTRUCTIONS + (_CHANGES if role is ToolAccess.OPERATOR else "")
     return Server(
         "pg-supervisor",
         version=__version__,
@@ -123,14 +123,14 @@ def _schema(tool: CommandTool) -> dict[str, Any]:
     return schema
 
 
-class Answer(NamedTuple):
+class ToolAnswer(NamedTuple):
     """What a call returns: a JSON document, or the reason why it failed."""
 
     text: str
     failed: bool = False
 
 
-class Ran(NamedTuple):
+class CommandOutput(NamedTuple):
     """What a command printed: its document, None if it failed without one, and its lines for people."""
 
     document: dict[str, Any] | None
@@ -145,18 +145,18 @@ class Desk:
         environment: The environment of the commands.
     """
 
-    def __init__(self, role: Role, environment: Mapping[str, str]) -> None:
+    def __init__(self, role: ToolAccess, environment: Mapping[str, str]) -> None:
         from supervisor.cli.app import app
         from supervisor.cli.mcp_tools import CHANGES, READS, tools
 
-        offered = READS + CHANGES if role is Role.OPERATOR else READS
+        offered = READS + CHANGES if role is ToolAccess.OPERATOR else READS
         self.tools = {tool.name: tool for tool in tools(app, offered)}
         self._environment = environment
         self._program = _program()
         self._room = asyncio.Semaphore(_MOST_AT_ONCE)
         self._rehearsed: dict[str, tuple[list[str], float]] = {}
 
-    async def call(self, name: str, arguments: Mapping[str, Any]) -> Answer:
+    async def call(self, name: str, arguments: Mapping[str, Any]) -> ToolAnswer:
         """Carry out a call, and return its answer."""
         from pydantic import ValidationError
 
@@ -164,29 +164,29 @@ class Desk:
 
         tool = self.tools.get(name)
         if tool is None:
-            return Answer(f"there is no tool {name[:100]!r} for this role", failed=True)
+            return ToolAnswer(f"there is no tool {name[:100]!r} for this role", failed=True)
         code = arguments.get("confirm") if tool.changes else None
         try:
             words = tool.words({key: one for key, one in arguments.items() if key != "confirm" or not tool.changes})
         except ValidationError as error:
-            return Answer(
+            return ToolAnswer(
                 "; ".join(f"{_place(one['loc'])}: {one['msg']}" for one in error.errors())[:2000], failed=True
             )
         if code is not None and not self._was_rehearsed(str(code), words):
             why = "is no code of a dry run of this same call in the last 10 minutes: call again without it"
-            return Answer(f"confirm: {why}", failed=True)
+            return ToolAnswer(f"confirm: {why}", failed=True)
         extra = ["--dry-run"] if tool.changes and code is None else ["--yes"] if tool.has_yes else []
         extra += [f"--by={_assistant()}"] if tool.has_by else []
         at = len(tool.command.split())
         ran = await self._run([*words[:at], *extra, *words[at:]])
         if ran.document is None:
-            return Answer("\n".join(ran.said)[-2000:] or "the command failed and gave no reason", failed=True)
+            return ToolAnswer("\n".join(ran.said)[-2000:] or "the command failed and gave no reason", failed=True)
         document: dict[str, Any] = ran.document
         if tool.changes and code is None:
             document = {"would_be": document, "changed": False, "confirm": self._remember(words)}
         if ran.said:
             document = {**document, "said": ran.said}
-        return Answer(fitted(document, _MOST_CHARS))
+        return ToolAnswer(fitted(document, _MOST_CHARS))
 
     def _remember(self, words: list[str]) -> str:
         now = time.monotonic()
@@ -203,7 +203,7 @@ class Desk:
         del self._rehearsed[code]
         return True
 
-    async def _run(self, words: list[str]) -> Ran:
+    async def _run(self, words: list[str]) -> CommandOutput:
         async with self._room:
             process = await asyncio.create_subprocess_exec(
                 *self._program,
@@ -221,7 +221,7 @@ class Desk:
         before = "supervisor: "
         said = [line.removeprefix(before) for line in err.decode(errors="replace").splitlines() if before in line[:12]]
         last = out.decode().strip().rpartition("\n")[2]  # handlers that are rehearsed may print lines before it
-        return Ran(json.loads(last) if last.startswith("{") else None, said)
+        return CommandOutput(json.loads(last) if last.startswith("{") else None, said)
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:

@@ -14,7 +14,7 @@ Name = Annotated[str, typer.Argument(metavar="NAME", help="What the jobs need, a
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
     """List what jobs lack or have lacked lately. What is not listed works."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.needs import needs
 
     settings = load(database_url=database_url, schema=schema)
@@ -56,9 +56,9 @@ def close(
 ) -> None:
     """Hold the jobs that need something. Running jobs go on."""
     from supervisor.cli import output
+    from supervisor.cli.common import connection, load
     from supervisor.cli.queues import user_name
     from supervisor.cli.selection import read_length
-    from supervisor.cli.service import connection, load
     from supervisor.needs import MAX_CLOSED_S, close_need
 
     for_s = read_length("--for", for_, MAX_CLOSED_S)
@@ -77,7 +77,7 @@ def open_(
 ) -> None:
     """Let all jobs run that need something. If it is still away, it closes again."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.needs import open_need
 
     settings = load(database_url=database_url, schema=schema)

@@ -22,7 +22,7 @@ _BATCH = 500
 def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
     """Show how many events are pending and parked, and which relays run, or how Debezium does."""
     from supervisor.cli import debezium, output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import debezium as debezium_sql
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
@@ -70,8 +70,8 @@ def list_(
 ) -> None:
     """List parked events. Options list pending or published ones instead."""
     from supervisor.cli import output
-    from supervisor.cli.failures import wrong_use
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import wrong_use
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
 
@@ -147,8 +147,8 @@ def _change(
     as_json: bool,
 ) -> None:
     from supervisor.cli import output
-    from supervisor.cli.failures import say, wrong_use
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import say, wrong_use
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
 

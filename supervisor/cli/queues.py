@@ -45,7 +45,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     from dataclasses import asdict
 
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import queues as queues_sql
 
     settings = load(database_url=database_url, schema=schema)
@@ -140,7 +140,7 @@ def set_(
 ) -> None:
     """Limit a queue. Jobs that already run count too, and none of them is interrupted."""
     from supervisor.cli import output
-    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.error_report import wrong_use
     from supervisor.queues import check_settings, read_rate, set_queue
 
     if max_running is None and max_per_worker is None and rate is None:
@@ -205,8 +205,8 @@ def _send(
     from dataclasses import asdict
 
     from supervisor.cli import output
-    from supervisor.cli.failures import say
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import say
     from supervisor.db.queries import queues as queues_sql
 
     settings = load(database_url=database_url, schema=schema)
@@ -226,7 +226,7 @@ def _send(
 
 def _count(conn: Connection, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
-    from supervisor.cli.failures import say
+    from supervisor.cli.error_report import say
     from supervisor.db.queries import queues as queues_sql
 
     until = time.monotonic() + _COUNT_S

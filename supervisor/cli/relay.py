@@ -57,8 +57,8 @@ def consume(
 
 
 def _serve(role: "Role", **flags: Any) -> None:
-    from supervisor.cli.failures import report, report_fault
-    from supervisor.cli.service import leave, load
+    from supervisor.cli.common import leave, load
+    from supervisor.cli.error_report import report, report_fault
     from supervisor.db.chosen import database
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes

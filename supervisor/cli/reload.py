@@ -3,7 +3,7 @@
     a .py file changes --the handlers can be imported--> the service drains, and another one starts
                        '-- they cannot --> the log has the traceback, and the service goes on as it is
 
-The service is a process of its own (attached/process.py), so it starts with nothing of the old code.
+The service is a process of its own (attached/service_process.py), so it starts with nothing of the old code.
 
 Always true: an error in the handlers never ends this command. At its start too it waits for the next change.
 """
@@ -22,7 +22,7 @@ from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.attached.process import AttachedProcess, Order
+from supervisor.attached.service_process import AttachedProcess, Order
 from supervisor.cli.kinds import import_problem
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes

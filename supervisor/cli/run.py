@@ -60,8 +60,8 @@ def run(
     ] = None,
 ) -> None:
     """Run the service until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md."""
-    from supervisor.cli.failures import report, report_fault
-    from supervisor.cli.service import leave, load, serve
+    from supervisor.cli.common import leave, load, serve
+    from supervisor.cli.error_report import report, report_fault
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes
 
@@ -116,8 +116,8 @@ def migrate(
 ) -> None:
     """Create the schema, or upgrade it to this release."""
     from supervisor.cli import output
-    from supervisor.cli.failures import wrong_use
-    from supervisor.cli.service import load
+    from supervisor.cli.common import load
+    from supervisor.cli.error_report import wrong_use
     from supervisor.db.chosen import database
     from supervisor.db.queries.operator import refusals
     from supervisor.db.schema.migrate import known_version

@@ -39,7 +39,7 @@ def list_(
 ) -> None:
     """List cron entries, with the settings that apply now and the next runs."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import schedules as schedules_sql
 
     settings = load(database_url=database_url, schema=schema)
@@ -112,7 +112,7 @@ def remove(
 ) -> None:
     """Remove an entry that was added. Entries that a handler declares can be paused instead."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.schedules import check_order, remove_schedule
 
     check_order(name)
@@ -168,7 +168,7 @@ def run(
 ) -> None:
     """Add a job of an entry now, even if the entry is paused. The planned runs stay as they are."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.schedules import check_order, run_schedule
 
     who = _by(by)
@@ -207,7 +207,7 @@ def set_(
     as_json: Json = False,
 ) -> None:
     """Set when an entry runs, in place of what its handler declares. This stays until `unset`, also after a deploy."""
-    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.error_report import wrong_use
     from supervisor.schedules import check_order, read_missed, set_schedule
 
     if cron is None and tz is None and missed is None:
@@ -249,7 +249,7 @@ def _send(
     as_before: str,
 ) -> None:
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import schedules as schedules_sql
 
     settings = load(database_url=database_url, schema=schema)

@@ -22,7 +22,7 @@ _LONGEST_AGE_S = 100 * 366 * 86400.0
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class JobSelection:
     """The jobs that a command changes. Each field is an option of the command."""
 
     ids: Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="The jobs.", show_default=False)] = None
@@ -49,7 +49,7 @@ class Selection:
 
     def filter(self, allowed: tuple[str, ...]) -> Filter | None:
         """The filter that these options describe, for jobs in the states *allowed*. None if ids are given instead."""
-        from supervisor.cli.failures import wrong_use
+        from supervisor.cli.error_report import wrong_use
         from supervisor.model.payload import check_key
 
         asked = bool(self.status) or any(
@@ -79,7 +79,7 @@ def chosen(
     words: list[str] | None, allowed: tuple[str, ...], queue: str | None, kind: str | None, failure: str | None = None
 ) -> Filter:
     """The filter that --status, --queue, --kind and --failure describe."""
-    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.error_report import wrong_use
     from supervisor.db.queries.failures import check_failure
     from supervisor.db.queries.operator import Filter
     from supervisor.model.payload import check_name
@@ -104,7 +104,7 @@ def chosen(
 def read_length(name: str, text: str, most_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
     from supervisor.cli.enqueue import read_option, seconds
-    from supervisor.cli.failures import wrong_use
+    from supervisor.cli.error_report import wrong_use
 
     value: float = read_option(name, text, seconds)
     if value > most_s:

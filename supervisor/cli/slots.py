@@ -26,8 +26,8 @@ def slots(
 ) -> None:
     """Show or change how many jobs each worker runs at a time. A change lasts until the service ends."""
     from supervisor.cli import output
-    from supervisor.cli.failures import CommandFailed, say, wrong_use
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import CommandFailed, say, wrong_use
     from supervisor.db.queries import status as status_sql
 
     if count is not None and reset:

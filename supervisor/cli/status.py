@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.text import Text
 
-    from supervisor.db.queries.status import DeadJob, Ended, ParentRow, QueueDepth
+    from supervisor.db.queries.status import DeadJob, EndedCounts, ParentRow, QueueDepth
 
 
 def status(
@@ -24,7 +24,7 @@ def status(
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import status as status_sql
 
@@ -48,7 +48,7 @@ def status(
 
 
 def document(
-    schema: str, queues: list[QueueDepth], ended: Ended, parents: list[ParentRow], latest: list[DeadJob]
+    schema: str, queues: list[QueueDepth], ended: EndedCounts, parents: list[ParentRow], latest: list[DeadJob]
 ) -> dict[str, Any]:
     """The result for --json. Counting stops at a limit; `at_least` names the counts that reached it."""
     return {
@@ -73,7 +73,7 @@ def document(
     }
 
 
-def _show_queues(out: Console, queues: list[QueueDepth], ended: Ended) -> None:
+def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> None:
     from supervisor.cli import output
 
     gated = any(queue.waiting != 0 for queue in queues)

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.failures import say, wrong_use
+from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.runtime import exit_codes
 
@@ -23,7 +23,7 @@ def signal(
 ) -> None:
     """Send a signal to the jobs that wait for it, or will wait for it."""
     from supervisor.cli import output
-    from supervisor.cli.service import connection, load
+    from supervisor.cli.common import connection, load
     from supervisor.client import signals
 
     given = _json("VALUE-JSON", value)
@@ -55,8 +55,8 @@ def answer(
 ) -> None:
     """Say what became of a step that is in doubt, and retry its job."""
     from supervisor.cli import output
+    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
-    from supervisor.cli.service import connection, load
     from supervisor.client.job_commands import answer_step
     from supervisor.db.queries import operator as operator_sql
 

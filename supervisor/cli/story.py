@@ -24,8 +24,8 @@ def story(
 ) -> None:
     """Show what happened to one job: each step with its time, its errors in full, and what was not kept."""
     from supervisor.cli import output
+    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
-    from supervisor.cli.service import connection, load
     from supervisor.db.queries import operator as operator_sql
     from supervisor.story import tell
 

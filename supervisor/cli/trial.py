@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from supervisor.cli.failures import CommandFailed, wrong_use
+from supervisor.cli.error_report import CommandFailed, wrong_use
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
-    from supervisor.adapters.psycopg import Sync
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.db.queries.operator import Filter
     from supervisor.settings import Settings
 
@@ -31,7 +31,7 @@ def read_share(text: str) -> float:
     return float(found[1]) / 100
 
 
-def _ids(adapter: Sync, schema: str, ids: list[int] | None, wanted: Filter | None) -> list[int]:
+def _ids(adapter: PsycopgAdapter, schema: str, ids: list[int] | None, wanted: Filter | None) -> list[int]:
     """The jobs that the command is about."""
     from supervisor.db.queries import job_commands
 
@@ -50,16 +50,16 @@ def _ids(adapter: Sync, schema: str, ids: list[int] | None, wanted: Filter | Non
 def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, count: int, *, as_json: bool) -> None:
     """Run a sample of the jobs in transactions that are rolled back, and print how they would end."""
     from supervisor import rehearsal
-    from supervisor.adapters.psycopg import Sync
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
-    from supervisor.cli.service import connection
+    from supervisor.cli.common import connection
     from supervisor.db.chosen import database
     from supervisor.db.queries import job_commands
 
     schema = settings.schema_
     with database(settings) as url:
         with connection(settings) as conn:
-            adapter = Sync(conn)
+            adapter = PsycopgAdapter(conn)
             every = _ids(adapter, schema, ids, wanted)
             jobs = adapter.run(job_commands.dead_kinds(schema, rehearsal.sample(every, count)))
         found = rehearsal.rehearse(
@@ -80,15 +80,15 @@ def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, c
 
 def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, share: float, *, as_json: bool) -> None:
     """Retry a share of the jobs, then ever more. Stop when they fail again."""
-    from supervisor.adapters.psycopg import Sync
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
-    from supervisor.cli.service import connection
+    from supervisor.cli.common import connection
     from supervisor.client.canary import LOOK_EVERY_S, Canary
 
     schema = settings.schema_
     screen = output.console(stderr=True)
     with connection(settings) as conn:
-        adapter = Sync(conn)
+        adapter = PsycopgAdapter(conn)
         one = Canary(_ids(adapter, schema, ids, wanted), share)
         told = ""
         try:

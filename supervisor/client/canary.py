@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from supervisor.db.queries import job_commands as commands
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
 
 LOOK_EVERY_S: Final = 0.5
 _MOST_FAILED: Final = 0.1
@@ -50,7 +50,7 @@ class Canary:
         self._moved_at = time.monotonic()
         self._before = (0, 0)  # good and failed of the earlier rounds
 
-    def go_on(self, schema: str) -> Steps[None]:
+    def go_on(self, schema: str) -> Operation[None]:
         """Look what has become of the jobs, and retry the next ones if it is time."""
         if self._round:
             good, failed = yield from commands.retried(schema, self._round)
@@ -78,7 +78,7 @@ class Canary:
             return
         following, self._waiting = self._waiting[: self._size], self._waiting[self._size :]
 
-        def page(ids: list[int]) -> Steps[None]:
+        def page(ids: list[int]) -> Operation[None]:
             back, _ = yield from commands.retry(schema, ids)
             self._round += back
             self.retried += len(back)

@@ -37,11 +37,11 @@ from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.handler import BoundHandler, Handler, install_enqueuer
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
 from supervisor.model.new_job import (
-    Alike,
     EnqueueOptions,
     JobOptions,
     NewJob,
     OnConflict,
+    SimilarJobs,
     all_sealed,
     elements,
     job_options,
@@ -51,8 +51,8 @@ from supervisor.model.new_job import (
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
     from supervisor.db.queries.enqueue import Answer, Bulk
     from supervisor.model.payload import JsonText
 
@@ -198,7 +198,7 @@ def enqueue_batch(
     where, word = queue_schema(schema), _conflict_word(on_conflict)
     adapter = adapters.of(conn)
 
-    def steps() -> Steps[EnqueuedBatch]:
+    def steps() -> Operation[EnqueuedBatch]:
         answers = yield from _bulk(adapter, where, listed, last, word)
         return EnqueuedBatch(answers[:-1], answers[-1])
 
@@ -229,7 +229,7 @@ class _Client:
         return adapter.run(_bulk(adapter, where, jobs, None, word))
 
 
-def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Steps[Enqueued]:
+def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[Enqueued]:
     with sending([like]) as span:
         [carried] = span.carried([like])
         answer = yield from enqueue_sql.one(schema, carried, sealed_payload(payload), _asked(word))
@@ -242,7 +242,7 @@ def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Steps[Enque
 
 def _bulk(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], last: NewJob | None, word: str
-) -> Steps[list[Enqueued]]:
+) -> Operation[list[Enqueued]]:
     """Send *jobs*, and *last*, which runs after all of them. The answers are in this order."""
     if not jobs and last is None:
         return []
@@ -282,9 +282,9 @@ def _all(jobs: Sequence[NewJob], last: NewJob | None) -> Sequence[NewJob]:
 
 
 def _carried(span: Sending, jobs: Sequence[NewJob], last: NewJob | None) -> tuple[Sequence[NewJob], NewJob | None]:
-    if isinstance(jobs, Alike) and last is None:
+    if isinstance(jobs, SimilarJobs) and last is None:
         [first] = span.carried([jobs.first])
-        return Alike(first, jobs.payloads), None
+        return SimilarJobs(first, jobs.payloads), None
     carried = span.carried(_all(jobs, last))
     return (carried, None) if last is None else (carried[:-1], carried[-1])
 

@@ -41,8 +41,8 @@ from supervisor.model.payload import check_key, check_name, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
 
 __all__ = ["Cancelled", "Retried", "answer_step", "cancel_jobs", "release_order", "retry_jobs"]
 
@@ -147,7 +147,7 @@ def cancel_jobs(
     wanted = _filter(jobs, kind, queue, status, ("queued", "running"), older_than, key, dry_run=dry_run)
     ids = [] if jobs is None else _ids(jobs)
 
-    def steps() -> Steps[Cancelled]:
+    def steps() -> Operation[Cancelled]:
         if wanted is None:
             return _became((yield from commands.cancel(where, ids, kill_s=kill_s)).values())
         upto = yield from commands.last_id(where)
@@ -158,7 +158,7 @@ def cancel_jobs(
             return Cancelled(counts["queued"], counts["running"])
         became: list[str] = []
 
-        def page(found: list[int]) -> Steps[None]:
+        def page(found: list[int]) -> Operation[None]:
             became.extend((yield from commands.cancel(where, found, kill_s=kill_s)).values())
 
         yield from commands.for_each(where, wanted, upto, page)
@@ -238,7 +238,7 @@ def retry_jobs(
         wanted = replace(wanted, failure=failure)
     ids = [] if jobs is None else _ids(jobs)
 
-    def steps() -> Steps[Retried]:
+    def steps() -> Operation[Retried]:
         if wanted is None:
             return Retried(len((yield from commands.put_back(where, ids, start))), 0)
         upto = yield from commands.last_id(where)
@@ -246,7 +246,7 @@ def retry_jobs(
             return Retried((yield from _count(where, wanted, upto)), 0)
         retried = taken = 0
 
-        def page(found: list[int]) -> Steps[None]:
+        def page(found: list[int]) -> Operation[None]:
             nonlocal retried, taken
             back, left = yield from commands.retry(where, found)
             retried, taken = retried + len(back), taken + len(left)
@@ -278,7 +278,7 @@ def release_order(
     where = queue_schema(schema)
     ids = _ids(jobs)
 
-    def steps() -> Steps[int]:
+    def steps() -> Operation[int]:
         return len((yield from commands.release_order(where, ids)))
 
     return adapters.of(conn).run(steps())
@@ -350,7 +350,7 @@ def _became(words: Iterable[str]) -> Cancelled:
     return Cancelled(counts["cancelled"], counts["asked"])
 
 
-def _count(schema: str, wanted: Filter, upto: int) -> Steps[int]:
+def _count(schema: str, wanted: Filter, upto: int) -> Operation[int]:
     total, _ = yield from commands.count(schema, wanted, upto, most=sys.maxsize)
     return total
 

@@ -31,8 +31,8 @@ from supervisor.model.new_event import NewEvent, Published
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
     from supervisor.db.queries.publish import Answer
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
@@ -89,7 +89,7 @@ def publish(
     where, adapter = _place(conn, schema)
     [event] = _traced([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
 
-    def steps() -> Steps[Published]:
+    def steps() -> Operation[Published]:
         return _published((yield from publish_sql.one(where, event)))
 
     return adapter.run(steps())
@@ -117,7 +117,7 @@ def publish_many(
             raise InvalidEvent(f"events[{index}]", f"must be a NewEvent, not {type(event).__name__}")
     documents = _documents(_traced(listed), adapter.part_bytes)
 
-    def steps() -> Steps[list[Published]]:
+    def steps() -> Operation[list[Published]]:
         return [_published(answer) for answer in (yield from publish_sql.many(where, documents))]
 
     return adapter.run(steps())

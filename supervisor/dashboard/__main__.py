@@ -32,7 +32,7 @@ def main() -> int:
 
 
 async def _serve(settings: Settings, url: str) -> None:
-    from supervisor.dashboard.server import serve
+    from supervisor.dashboard.http_server import serve
 
     async with parent_gone() as gone:
         await serve(settings, url, until=gone)

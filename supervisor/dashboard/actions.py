@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 
 from starlette.datastructures import QueryParams
 
-from supervisor.adapters.psycopg import Sync
-from supervisor.adapters.steps import Steps
-from supervisor.dashboard.error_pages import Refused
+from supervisor.adapters.operation import Operation
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn
@@ -171,7 +171,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: Sequence[int], fi
     elif command == "answer":
         done = await _answer(answers, ids, fields)
     else:
-        raise Refused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+        raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
     answers.forget()
     log.info("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
     return done
@@ -181,21 +181,21 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     """Say what became of a step in doubt: `value` is what it returned, as JSON. With `again` it runs again."""
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
-        raise Refused(400, "One job and one of its steps must be chosen.")
+        raise RequestRefused(400, "One job and one of its steps must be chosen.")
     value = None
     if not fields.get("again"):
         try:
             value = encode_value(json.loads(fields.get("value", "")), field="value", max_bytes=MAX_STEP_BYTES)
         except InvalidJob as error:
-            raise Refused(400, f"The value {error.reason}.") from None
+            raise RequestRefused(400, f"The value {error.reason}.") from None
         except (ValueError, RecursionError):
-            raise Refused(
+            raise RequestRefused(
                 400, 'The value must be JSON, such as null, 17, {"paid": true} or "a text" with its quotes.'
             ) from None
     try:
         known = await _send(answers, lambda schema: job_commands.answer_step(schema, ids[0], step, value))
     except InvalidJob as error:
-        raise Refused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
+        raise RequestRefused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
     return Done("answer", done=int(known), missing=int(not known))
 
 
@@ -203,11 +203,11 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
     """Retry all dead jobs of a failure, or try some first. Raises Refused for what cannot be done."""
     command = fields.get("order", "")
     if command not in FAILURE_COMMANDS:
-        raise Refused(400, f"The command must be one of {', '.join(FAILURE_COMMANDS)}.")
+        raise RequestRefused(400, f"The command must be one of {', '.join(FAILURE_COMMANDS)}.")
     try:
         wanted = Filter(("dead",), failure=check_failure("failure", fields.get("failure")))
     except InvalidJob as error:
-        raise Refused(400, f"The failure {error.reason}.") from None
+        raise RequestRefused(400, f"The failure {error.reason}.") from None
     if command != "retry":
         failure = str(wanted.failure)
         if command == "stop":
@@ -230,23 +230,23 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
 def _retry_page(conn: Conn, schema: str, wanted: Filter, after: int, upto: int) -> tuple[int, int, int | None]:
     """Retry the next jobs that match *wanted*. Return how many were put back and left alone, and where to go on."""
 
-    def steps() -> Steps[tuple[int, int, int | None]]:
+    def steps() -> Operation[tuple[int, int, int | None]]:
         ids, edge = yield from job_commands.matching(schema, wanted, after=after, upto=upto, most=job_commands.PAGE)
         back, taken = yield from job_commands.retry(schema, ids)
         return len(back), len(taken), edge
 
-    return Sync(conn).run(steps())
+    return PsycopgAdapter(conn).run(steps())
 
 
 async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
     """Carry out what a form of the queues page says. Raises Refused for what cannot be done."""
     command, queue = fields.get("order", ""), fields.get("queue", "")
     if not queue or "\0" in queue:
-        raise Refused(400, "No queue was chosen.")
+        raise RequestRefused(400, "No queue was chosen.")
     try:
         await answers.pool.command(_for_queue(command, queue, fields, who))
     except InvalidQueue as error:
-        raise Refused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
+        raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
     log.info("dashboard.queue_order", order=command, queue=queue)
     return Done(command)
@@ -269,10 +269,10 @@ def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) ->
         case "limit":
             most = fields.get("max_running", "").strip()
             if not (most.isascii() and most.isdigit() and len(most) <= 5):
-                raise Refused(400, "How many may run at most is a number.")
+                raise RequestRefused(400, "How many may run at most is a number.")
             return lambda conn, schema: set_queue(conn, queue, max_running=int(most), schema=schema)
         case _:
-            raise Refused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
+            raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
 
 
 async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
@@ -285,9 +285,9 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], w
             case "close_need":
                 await answers.pool.command(lambda conn, schema: close_need(conn, need, by=who, schema=schema))
             case _:
-                raise Refused(400, f"The command must be one of {', '.join(_NEED_SAID)}.")
+                raise RequestRefused(400, f"The command must be one of {', '.join(_NEED_SAID)}.")
     except InvalidJob as error:
-        raise Refused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
+        raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
     log.info("dashboard.need_order", order=command, need=need)
     return Done(command)
@@ -308,9 +308,9 @@ async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str
                     lambda conn, schema: run_schedule(conn, name, by=who, schema=schema)
                 )
             case _:
-                raise Refused(400, f"The command must be one of {', '.join(SCHEDULE_COMMANDS)}.")
+                raise RequestRefused(400, f"The command must be one of {', '.join(SCHEDULE_COMMANDS)}.")
     except InvalidSchedule as error:
-        raise Refused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
+        raise RequestRefused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
     log.info("dashboard.schedule_order", order=command, name=name)
     return Done(command, taken=int(not added))
@@ -320,26 +320,26 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
     """Carry out *command* on the parked events of *ids*. Raises Refused for what cannot be done."""
     action = EVENT_COMMANDS.get(command)
     if action is None:
-        raise Refused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
+        raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
     touched = await answers.pool.command(action, ids)
     answers.forget()
     log.info("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(touched))
     return Done(command, done=len(touched), missing=len(ids) - len(touched))
 
 
-async def _send(answers: SharedAnswers, make: Callable[[str], Steps[T]]) -> T:
+async def _send(answers: SharedAnswers, make: Callable[[str], Operation[T]]) -> T:
     """Run the steps that *make* returns for the schema; committed when this returns."""
-    return await answers.pool.command(lambda conn, schema: Sync(conn).run(make(schema)))
+    return await answers.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
 
 
 def chosen_ids(texts: Sequence[str], what: str = "job") -> list[int]:
     """The ids a form names, each once."""
     if not texts:
-        raise Refused(400, f"No {what} was chosen.")
+        raise RequestRefused(400, f"No {what} was chosen.")
     if len(texts) > _MOST_IDS:
-        raise Refused(400, f"{len(texts)} {what}s are more than one command takes ({_MOST_IDS}).")
+        raise RequestRefused(400, f"{len(texts)} {what}s are more than one command takes ({_MOST_IDS}).")
     if not all(text.isascii() and text.isdigit() and len(text) < 20 and int(text) < 2**63 for text in texts):
-        raise Refused(400, f"The id of a {what} is a number.")
+        raise RequestRefused(400, f"The id of a {what} is a number.")
     return sorted({int(text) for text in texts})
 
 
@@ -347,22 +347,22 @@ def when(fields: Mapping[str, str]) -> dict[str, Any]:
     """The time a form gives: `at` (ISO, UTC unless it says otherwise), or `in` with `unit` (s, min, h, d); now."""
     at, delay = fields.get("at", "").strip(), fields.get("in", "").strip()
     if at and delay:
-        raise Refused(400, "Give a point in time or a delay, not both.")
+        raise RequestRefused(400, "Give a point in time or a delay, not both.")
     if at:
         try:
             point = datetime.fromisoformat(at)
         except ValueError:
-            raise Refused(400, "The time must be like 2030-01-31T12:00, in UTC.") from None
+            raise RequestRefused(400, "The time must be like 2030-01-31T12:00, in UTC.") from None
         if not 1970 <= point.year <= 9998:
-            raise Refused(400, "The time must lie between 1970 and 9998.")
+            raise RequestRefused(400, "The time must lie between 1970 and 9998.")
         return {"at": point if point.tzinfo else point.replace(tzinfo=UTC)}
     if delay:
         try:
             seconds = float(delay) * _UNITS[fields.get("unit", "s")]
         except (ValueError, KeyError):
-            raise Refused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
+            raise RequestRefused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
         if not 0 <= seconds <= _LONGEST_DELAY_S:
-            raise Refused(400, "The delay must be between 0 and ten years.")
+            raise RequestRefused(400, "The delay must be between 0 and ten years.")
         return {"delay_s": seconds}
     return {}
 

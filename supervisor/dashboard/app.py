@@ -21,7 +21,7 @@ from starlette.types import Receive, Scope, Send
 from supervisor.dashboard import csrf, forms
 from supervisor.dashboard.access import AccessGuard
 from supervisor.dashboard.actions import Done
-from supervisor.dashboard.error_pages import Refused, problem
+from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.render import Page, as_html, as_json, wants_json
 from supervisor.dashboard.routes import Endpoint, routes
@@ -88,7 +88,7 @@ class Dashboard:
                 "The Host header of this request does not name this machine. If a proxy shows the dashboard under "
                 "another name, set SUPERVISOR_DASHBOARD_ALLOWED_HOSTS to that name."
             )
-            return self.answer(request, problem(Refused(403, text)), here="")
+            return self.answer(request, problem(RequestRefused(403, text)), here="")
         path = _below(request)
         if path.startswith("/static/") or path == "/login" or self.guard.knows(request):
             return None
@@ -98,7 +98,7 @@ class Dashboard:
             here = path + (f"?{request.url.query}" if request.url.query else "")
             return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': here})}", 303)
         response = self.answer(
-            request, problem(Refused(401, "Log in first: this request has no valid token or password.")), here=""
+            request, problem(RequestRefused(401, "Log in first: this request has no valid token or password.")), here=""
         )
         response.headers["www-authenticate"] = self.guard.challenge
         return response
@@ -113,14 +113,14 @@ class Dashboard:
         fields = await forms.read(request)
         if not self.guard.by_bearer(request) and (why := csrf.refusal(request, self.guard.key, dict(fields))):
             self.refused(request, why)
-            raise Refused(403, f"Nothing was done: {why}.")
+            raise RequestRefused(403, f"Nothing was done: {why}.")
         return fields
 
     async def command_form(self, request: Request) -> list[tuple[str, str]]:
         """The fields of a form that sends a command. Raises Refused if the dashboard is read-only."""
         fields = await self.form(request)
         if self.settings.dashboard_read_only:
-            raise Refused(403, "This dashboard is read-only (SUPERVISOR_DASHBOARD_READ_ONLY).")
+            raise RequestRefused(403, "This dashboard is read-only (SUPERVISOR_DASHBOARD_READ_ONLY).")
         return fields
 
     # ---- answers

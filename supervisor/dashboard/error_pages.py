@@ -17,7 +17,7 @@ from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorErro
 from supervisor.runtime.secrets import mask
 
 
-class Refused(HTTPException):
+class RequestRefused(HTTPException):
     """The request is refused. The text is shown to the user."""
 
     def __init__(self, status: int, text: str) -> None:

@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 
-class Entry(NamedTuple):
+class NavigationLink(NamedTuple):
     """A page in the navigation. `path` is relative to the dashboard's root. The keys g and `key` lead to it."""
 
     name: str
@@ -13,12 +13,12 @@ class Entry(NamedTuple):
 
 
 NAV: Final = (
-    Entry("overview", "Overview", "/", "o"),
-    Entry("charts", "Charts", "/charts", "c"),
-    Entry("jobs", "Jobs", "/jobs", "j"),
-    Entry("failures", "Failures", "/failures", "f"),
-    Entry("queues", "Queues", "/queues", "q"),
-    Entry("schedules", "Schedules", "/schedules", "s"),
-    Entry("outbox", "Outbox", "/outbox", "e"),
-    Entry("health", "Health", "/health", "h"),
+    NavigationLink("overview", "Overview", "/", "o"),
+    NavigationLink("charts", "Charts", "/charts", "c"),
+    NavigationLink("jobs", "Jobs", "/jobs", "j"),
+    NavigationLink("failures", "Failures", "/failures", "f"),
+    NavigationLink("queues", "Queues", "/queues", "q"),
+    NavigationLink("schedules", "Schedules", "/schedules", "s"),
+    NavigationLink("outbox", "Outbox", "/outbox", "e"),
+    NavigationLink("health", "Health", "/health", "h"),
 )

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 
 _LONGEST: Final = 1_000
 _BIGGEST: Final = 2**63 - 1
@@ -13,9 +13,9 @@ def text(params: Mapping[str, str], name: str) -> str | None:
     """A text, or None if it is empty."""
     value = params.get(name, "").strip()
     if "\0" in value:
-        raise Refused(400, f"{name} contains a NUL character, which no job can contain")
+        raise RequestRefused(400, f"{name} contains a NUL character, which no job can contain")
     if len(value) > _LONGEST:
-        raise Refused(400, f"{name} has {len(value)} characters, but at most {_LONGEST} are allowed")
+        raise RequestRefused(400, f"{name} has {len(value)} characters, but at most {_LONGEST} are allowed")
     return value or None
 
 
@@ -23,7 +23,7 @@ def choice(params: Mapping[str, str], name: str, choices: Collection[str]) -> st
     """One of *choices*, or None."""
     value = params.get(name, "").strip().lower()
     if value and value not in choices:
-        raise Refused(400, f"{name} must be one of {', '.join(choices)}")
+        raise RequestRefused(400, f"{name} must be one of {', '.join(choices)}")
     return value or None
 
 
@@ -33,5 +33,5 @@ def number(params: Mapping[str, str], name: str, what: str = "a job's id", most:
     if not value:
         return None
     if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > most:
-        raise Refused(400, f"{name} must be {what}")
+        raise RequestRefused(400, f"{name} must be {what}")
     return int(value)

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
 
 
-class Range(NamedTuple):
+class ChartRange(NamedTuple):
     """A time up to now. Charts show it as `points` periods, and sparklines as `bars` counts."""
 
     words: str
@@ -20,10 +20,10 @@ class Range(NamedTuple):
 
 
 RANGES: Final = {
-    "15m": Range("15 minutes", MINUTE_S, 15, 15),
-    "1h": Range("hour", MINUTE_S, 60, 30),
-    "6h": Range("6 hours", QUARTER_S, 24, 24),
-    "24h": Range("24 hours", QUARTER_S, 96, 24),
-    "7d": Range("7 days", SIX_HOURS_S, 28, 28),
-    "30d": Range("30 days", SIX_HOURS_S, 120, 30),
+    "15m": ChartRange("15 minutes", MINUTE_S, 15, 15),
+    "1h": ChartRange("hour", MINUTE_S, 60, 30),
+    "6h": ChartRange("6 hours", QUARTER_S, 24, 24),
+    "24h": ChartRange("24 hours", QUARTER_S, 96, 24),
+    "7d": ChartRange("7 days", SIX_HOURS_S, 28, 28),
+    "30d": ChartRange("30 days", SIX_HOURS_S, 120, 30),
 }

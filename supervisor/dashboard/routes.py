@@ -25,7 +25,7 @@ from starlette.staticfiles import StaticFiles
 
 from supervisor.dashboard import actions, csrf, parameters
 from supervisor.dashboard.access import COOKIE, SESSION_S
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
@@ -206,7 +206,7 @@ def _login(dashboard: "Dashboard") -> Endpoint:
 
     async def endpoint(request: Request) -> Response:
         if not guard.has_login:
-            raise Refused(404, "This dashboard has no login page.")
+            raise RequestRefused(404, "This dashboard has no login page.")
         to = request.query_params.get("to", "")
         wrong = False
         if request.method == "POST":

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor import rehearsal
-from supervisor.adapters.psycopg import Sync
-from supervisor.adapters.steps import Steps
+from supervisor.adapters.operation import Operation
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.client.canary import LOOK_EVERY_S, Canary
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import job_commands
@@ -65,7 +65,7 @@ class Trials:
         earlier = self._found.pop(failure, None)
         if earlier is not None and earlier.running:
             self._found[failure] = earlier
-            raise Refused(409, f"A {earlier.what} of this failure is under way.")
+            raise RequestRefused(409, f"A {earlier.what} of this failure is under way.")
         for old in [name for name, one in self._found.items() if not one.running][: -_MOST_KEPT or None]:
             del self._found[old]
         trial = self._found[failure] = Trial(what, "begins")
@@ -140,8 +140,8 @@ class Trials:
                 return
             await asyncio.sleep(LOOK_EVERY_S)
 
-    async def _send(self, steps: Steps[Any]) -> Any:
+    async def _send(self, steps: Operation[Any]) -> Any:
         def run(conn: Conn, _: str) -> Any:
-            return Sync(conn).run(steps)
+            return PsycopgAdapter(conn).run(steps)
 
         return await self._answers.pool.command(run)

@@ -4,7 +4,7 @@ Rows are always tuples, even if an application has set another row factory on it
 answer, use `conn.execute(statement(name, schema), {...})`.
 
 Elsewhere: the statements (queries/*.sql, read by statements.py); a typed function for each (queries/); statements on
-a caller's connection (steps.py).
+a caller's connection (sending.py).
 """
 
 from typing import Any, TypeAlias

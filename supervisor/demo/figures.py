@@ -32,7 +32,7 @@ class Figure:
 
 
 @dataclass(slots=True)
-class Report:
+class DemoReport:
     """The figures that have been measured so far."""
 
     figures: list[Figure] = field(default_factory=list)

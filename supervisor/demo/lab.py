@@ -5,20 +5,20 @@ import time
 from rich.console import Console
 
 from supervisor.db.queries.demo import lab_database
-from supervisor.demo.figures import Report
-from supervisor.demo.process import DemoFailed, LabService
+from supervisor.demo.figures import DemoReport
 from supervisor.demo.screen import Screen, show_report
+from supervisor.demo.service_process import DemoFailed, LabService
 from supervisor.demo.setup import SETTINGS, Setup
-from supervisor.demo.steps import Steps
+from supervisor.demo.stages import Stages
 
 
-def run_lab(database_url: str, console: Console) -> Report:
+def run_lab(database_url: str, console: Console) -> DemoReport:
     """Run the demo on the database at *database_url*, and show it on *console*.
 
     Raises:
         SupervisorError: The demo could not start. Later errors are in the report's `failure`.
     """
-    report = Report()
+    report = DemoReport()
     began = time.monotonic()
     with lab_database(database_url) as db:
         service = LabService(
@@ -26,7 +26,7 @@ def run_lab(database_url: str, console: Console) -> Report:
         )
         try:
             with Screen(console) as screen:
-                steps = Steps(Setup(db, service, screen, report))
+                steps = Stages(Setup(db, service, screen, report))
                 in_order = (steps.start, steps.enqueue, steps.clear, steps.look, steps.die, steps.stop)
                 for number, step in enumerate(in_order):
                     screen.begin(number)

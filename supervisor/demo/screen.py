@@ -15,7 +15,7 @@ from rich.spinner import Spinner
 from rich.table import Table
 from rich.text import Text
 
-from supervisor.demo.figures import Report
+from supervisor.demo.figures import DemoReport
 
 TITLES: Final = (
     "start the service: a parent, 4 workers, batches of 10, lease 400 ms",
@@ -103,7 +103,7 @@ class Screen:
         return line
 
 
-def show_report(console: Console, report: Report) -> None:
+def show_report(console: Console, report: DemoReport) -> None:
     """Print the table of figures, and whether all are as expected."""
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_column("step", justify="right")

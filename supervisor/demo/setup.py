@@ -10,9 +10,9 @@ from typing import Final, TypeVar
 
 from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries.demo import SCHEMA, LabDatabase
-from supervisor.demo.figures import Report
-from supervisor.demo.process import DemoFailed, LabService
+from supervisor.demo.figures import DemoReport
 from supervisor.demo.screen import Screen
+from supervisor.demo.service_process import DemoFailed, LabService
 from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ class Setup:
     db: LabDatabase
     service: LabService
     screen: Screen
-    report: Report
+    report: DemoReport
 
     def warm_up(self) -> None:
         """Run short jobs on every worker, so that each claims whole batches again."""

@@ -31,8 +31,8 @@ from supervisor import adapters, cancel_jobs
 from supervisor import queues as queue_commands
 from supervisor import schedules as schedule_commands
 from supervisor.db.queries import job_commands, operator, status
+from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
-from supervisor.db.steps import ask
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule, Status
 from supervisor.errors import SupervisorError

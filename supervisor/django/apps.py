@@ -27,7 +27,7 @@ class SupervisorConfig(AppConfig):
     def ready(self) -> None:
         """Register the system checks, and what follows each `migrate`."""
         from supervisor.django.checks import check_queue, check_schema
-        from supervisor.django.installation import after_migrate
+        from supervisor.django.schema import after_migrate
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)

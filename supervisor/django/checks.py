@@ -25,7 +25,7 @@ from supervisor.db.schema.migrate import Installed, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
 from supervisor.django.database import queue_alias
-from supervisor.django.installation import belongs
+from supervisor.django.schema import belongs
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 
 if TYPE_CHECKING:

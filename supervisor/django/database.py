@@ -3,7 +3,7 @@
 Always true: Django's router decides, as for every app. `db_for_write` of this app's models names the database, and
 `allow_migrate` says where `migrate` may install the schema.
 
-Elsewhere: installing and upgrading (db/schema/migrate.py); when that happens (migrations/, installation.py).
+Elsewhere: installing and upgrading (db/schema/migrate.py); when that happens (migrations/, schema.py).
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class JobOptions(TypedDict, total=False):
+class UsingOptions(TypedDict, total=False):
     """The options that `using` takes too. `help(supervisor.enqueue)` and docs/enqueue.md describe them."""
 
     max_attempts: int
@@ -83,7 +83,7 @@ class JobOptions(TypedDict, total=False):
     start_within: Seconds
 
 
-class TaskOptions(JobOptions, total=False):
+class TaskOptions(UsingOptions, total=False):
     """The options of `@task`. The further ones tell workers how to run it: `help(supervisor.handler)`."""
 
     kill_after: Seconds
@@ -99,7 +99,7 @@ class TaskOptions(JobOptions, total=False):
     rehearse: bool
 
 
-FOR_JOBS: Final = frozenset(JobOptions.__annotations__)
+FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)
 """The options that a job is enqueued with."""
 KNOWN: Final = frozenset(TaskOptions.__annotations__)
 FOR_HANDLERS: Final = KNOWN - {"headers", "on_conflict", "after", "after_failed"}
@@ -128,7 +128,7 @@ class Task(Plain[P, R]):
         queue_name: str | None = None,
         run_after: datetime | None = None,
         backend: str | None = None,
-        **options: Unpack[JobOptions],
+        **options: Unpack[UsingOptions],
     ) -> Task[P, R]:
         """Return this task with other settings. Further *options* are those of an enqueue."""
         check_names(options, FOR_JOBS, "using()")

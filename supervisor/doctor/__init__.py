@@ -8,11 +8,11 @@ Always true: checks are independent. If a check is impossible, because a right i
 is a finding, and the other checks still run. Every query reads a limited number of rows (db/queries/doctor.py). No
 finding contains a password, the text of a query or the data of a job.
 
-Elsewhere: the queries (db/queries/doctor.py, db/queries/health.py); printing the findings (cli/doctor.py).
+Elsewhere: the queries (db/queries/doctor.py, db/queries/database_health.py); printing the findings (cli/doctor.py).
 """
 
-from supervisor.doctor.context import Limits
+from supervisor.doctor.context import Thresholds
 from supervisor.doctor.report import Finding, Level, Report
 from supervisor.doctor.runner import CHECKS, examine
 
-__all__ = ["CHECKS", "Finding", "Level", "Limits", "Report", "examine"]
+__all__ = ["CHECKS", "Finding", "Level", "Report", "Thresholds", "examine"]

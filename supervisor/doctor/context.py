@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
+from supervisor.db.queries.database_health import TableHealth
 from supervisor.db.queries.doctor import Asker, ServerFacts
-from supervisor.db.queries.health import TableHealth
 from supervisor.settings import Settings
 
 T = TypeVar("T")
@@ -17,7 +17,7 @@ CGROUP: Final = Path("/sys/fs/cgroup")
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class Thresholds:
     """The thresholds from which on the checks report something. Times are in seconds, shares between 0 and 1.
 
     Attributes:
@@ -76,7 +76,7 @@ class Context:
     address: str | None = None
     kinds: frozenset[str] | None = None
     purpose: str = "worker"
-    limits: Limits = field(default_factory=Limits)
+    limits: Thresholds = field(default_factory=Thresholds)
     cgroup: Path = CGROUP
     _known: dict[str, Any] = field(default_factory=dict)
 

@@ -20,7 +20,7 @@ _KEY_OF_COLUMN: Final = re.compile(r"^\s*(\w+)\s[^,\n]*\bprimary key\b", re.MULT
 
 
 @dataclass(frozen=True, slots=True)
-class Index:
+class ExpectedIndex:
     """An index: its table, and the statement that creates it. The placeholder {schema} is still in that statement."""
 
     table: str
@@ -32,7 +32,7 @@ class ExpectedSchema:
     """The storage parameters of each table, and each index, by name."""
 
     options: dict[str, dict[str, str]] = field(default_factory=dict)
-    indexes: dict[str, Index] = field(default_factory=dict)
+    indexes: dict[str, ExpectedIndex] = field(default_factory=dict)
 
 
 @cache
@@ -60,12 +60,12 @@ def shipped() -> ExpectedSchema:
                 unique, name, on, rest = index.groups()
                 how = "" if on in partitioned else " concurrently"
                 made_by = f"create {unique or ''}index{how} {name} on {{schema}}.{on}{rest}"
-                found.indexes[name] = Index(on, " ".join(made_by.split()))
+                found.indexes[name] = ExpectedIndex(on, " ".join(made_by.split()))
     return found
 
 
-def _key(table: str, columns: str) -> Index:
-    return Index(table, f"alter table {{schema}}.{table} add primary key ({columns})")
+def _key(table: str, columns: str) -> ExpectedIndex:
+    return ExpectedIndex(table, f"alter table {{schema}}.{table} add primary key ({columns})")
 
 
 def _pairs(text: str) -> dict[str, str]:

@@ -16,14 +16,14 @@ from supervisor.db.connections.link import DatabaseError, answered, first_line
 from supervisor.db.queries.doctor import Asker
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import gates, jobs, local, outbox, path, replication, schedules, server, tables, vacuum
-from supervisor.doctor.context import CGROUP, Context, Limits
+from supervisor.doctor.context import CGROUP, Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
 
-class Needs(Enum):
+class Prerequisite(Enum):
     """What a check needs to run."""
 
     NOTHING = 0
@@ -35,43 +35,43 @@ class Check(NamedTuple):
     """A check: its name in the report, what it needs, and its function."""
 
     name: str
-    needs: Needs
+    needs: Prerequisite
     run: Callable[[Context], Awaitable[Iterable[Verdict]]]
 
 
 CHECKS: Final[tuple[Check, ...]] = (
-    Check("settings", Needs.NOTHING, local.settings),
-    Check("drain", Needs.NOTHING, local.drain),
-    Check("memory", Needs.NOTHING, local.memory),
-    Check("version", Needs.SERVER, server.version),
-    Check("role", Needs.SERVER, server.role),
-    Check("durability", Needs.SERVER, server.durability),
-    Check("clock", Needs.SERVER, server.clock),
-    Check("pooler", Needs.SERVER, path.pooler),
-    Check("listening", Needs.SERVER, path.listening),
-    Check("schema", Needs.SERVER, tables.schema),
-    Check("rights", Needs.SCHEMA, tables.rights),
-    Check("connections", Needs.SERVER, server.connections),
-    Check("notifications", Needs.SERVER, server.notifications),
-    Check("wraparound", Needs.SERVER, server.wraparound),
-    Check("slots", Needs.SERVER, replication.slots),
-    Check("publications", Needs.SERVER, replication.publications),
-    Check("horizon", Needs.SERVER, vacuum.horizon),
-    Check("autovacuum", Needs.SERVER, vacuum.autovacuum),
-    Check("options", Needs.SCHEMA, tables.options),
-    Check("indexes", Needs.SCHEMA, tables.indexes),
-    Check("history", Needs.SCHEMA, tables.history),
-    Check("ids", Needs.SCHEMA, tables.ids),
-    Check("presence", Needs.SCHEMA, jobs.presence),
-    Check("leases", Needs.SCHEMA, jobs.leases),
-    Check("kinds", Needs.SCHEMA, jobs.kinds),
-    Check("queues", Needs.SCHEMA, gates.queues),
-    Check("keys", Needs.SCHEMA, gates.keys),
-    Check("parents", Needs.SCHEMA, gates.parents),
-    Check("gates", Needs.SCHEMA, gates.odd),
-    Check("schedules", Needs.SCHEMA, schedules.schedules),
-    Check("outbox", Needs.SCHEMA, outbox.outbox),
-    Check("debezium", Needs.SCHEMA, replication.debezium),
+    Check("settings", Prerequisite.NOTHING, local.settings),
+    Check("drain", Prerequisite.NOTHING, local.drain),
+    Check("memory", Prerequisite.NOTHING, local.memory),
+    Check("version", Prerequisite.SERVER, server.version),
+    Check("role", Prerequisite.SERVER, server.role),
+    Check("durability", Prerequisite.SERVER, server.durability),
+    Check("clock", Prerequisite.SERVER, server.clock),
+    Check("pooler", Prerequisite.SERVER, path.pooler),
+    Check("listening", Prerequisite.SERVER, path.listening),
+    Check("schema", Prerequisite.SERVER, tables.schema),
+    Check("rights", Prerequisite.SCHEMA, tables.rights),
+    Check("connections", Prerequisite.SERVER, server.connections),
+    Check("notifications", Prerequisite.SERVER, server.notifications),
+    Check("wraparound", Prerequisite.SERVER, server.wraparound),
+    Check("slots", Prerequisite.SERVER, replication.slots),
+    Check("publications", Prerequisite.SERVER, replication.publications),
+    Check("horizon", Prerequisite.SERVER, vacuum.horizon),
+    Check("autovacuum", Prerequisite.SERVER, vacuum.autovacuum),
+    Check("options", Prerequisite.SCHEMA, tables.options),
+    Check("indexes", Prerequisite.SCHEMA, tables.indexes),
+    Check("history", Prerequisite.SCHEMA, tables.history),
+    Check("ids", Prerequisite.SCHEMA, tables.ids),
+    Check("presence", Prerequisite.SCHEMA, jobs.presence),
+    Check("leases", Prerequisite.SCHEMA, jobs.leases),
+    Check("kinds", Prerequisite.SCHEMA, jobs.kinds),
+    Check("queues", Prerequisite.SCHEMA, gates.queues),
+    Check("keys", Prerequisite.SCHEMA, gates.keys),
+    Check("parents", Prerequisite.SCHEMA, gates.parents),
+    Check("gates", Prerequisite.SCHEMA, gates.odd),
+    Check("schedules", Prerequisite.SCHEMA, schedules.schedules),
+    Check("outbox", Prerequisite.SCHEMA, outbox.outbox),
+    Check("debezium", Prerequisite.SCHEMA, replication.debezium),
 )
 
 
@@ -82,7 +82,7 @@ async def examine(
     address: str | None = None,
     kinds: frozenset[str] | None = None,
     purpose: str = "worker",
-    limits: Limits | None = None,
+    limits: Thresholds | None = None,
     unreachable: str | None = None,
     cgroup: Path | None = None,
 ) -> Report:
@@ -95,7 +95,7 @@ async def examine(
         purpose: The role whose rights the role of *conn* must have: worker, operator, reader or producer.
         cgroup: The directory from which this container's limits are read.
     """
-    limits = limits or Limits()
+    limits = limits or Thresholds()
     ask = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
     context = Context(settings, ask, address, kinds, purpose, limits, cgroup or CGROUP)
     findings: list[Finding] = []
@@ -110,11 +110,13 @@ async def examine(
     if conn is None:
         add("database", [_unreachable(unreachable or "no connection")])
     for check in CHECKS:
-        if check.needs is not Needs.NOTHING and (conn is None or (schema_missing and check.needs is Needs.SCHEMA)):
+        if check.needs is not Prerequisite.NOTHING and (
+            conn is None or (schema_missing and check.needs is Prerequisite.SCHEMA)
+        ):
             skipped.append(check.name)
             continue
         try:
-            if check.needs is Needs.NOTHING or conn is None:
+            if check.needs is Prerequisite.NOTHING or conn is None:
                 verdicts = list(await check.run(context))
             else:
                 verdicts = list(await answered(conn, _as_coroutine(check, context), limits.check_s))

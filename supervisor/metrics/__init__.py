@@ -1,9 +1,9 @@
 """The metrics of all processes of a service, and the page that Prometheus reads.
 
-    files.py     the memory-mapped files to which each process writes its values, named after its slot
+    process_files.py     the memory-mapped files to which each process writes its values, named after its slot
     labels.py    the values that a label may have
     counters.py  the metrics that processes count; each is a field of one object
-    batch.py     adds up the values of many runs and writes them together
+    accumulators.py     adds up the values of many runs and writes them together
     gauges.py    the values that the parent reads from the database and keeps in memory
     page.py      makes the page: adds up all files and appends the gauges
 
@@ -14,9 +14,12 @@ Elsewhere: serving the page (runtime/health_server.py); reading the values from 
 (parent/reporting/metrics_refresh.py).
 """
 
-from supervisor.metrics.batch import BatchedCounter, BatchedHistogram
+from supervisor.metrics.accumulators import BatchedCounter, BatchedHistogram
 from supervisor.metrics.counters import Metrics, metrics
-from supervisor.metrics.files import (
+from supervisor.metrics.gauges import Gauges
+from supervisor.metrics.labels import MAX_LABELS, OTHER, bounded_label, known_labels, learned_label, register_labels
+from supervisor.metrics.page import CONTENT_TYPE, render, totals
+from supervisor.metrics.process_files import (
     FORK_SERVER,
     PARENT,
     clear_gauges,
@@ -26,9 +29,6 @@ from supervisor.metrics.files import (
     setup,
     setup_fork_server,
 )
-from supervisor.metrics.gauges import Gauges
-from supervisor.metrics.labels import MAX_LABELS, OTHER, bounded_label, known_labels, learned_label, register_labels
-from supervisor.metrics.page import CONTENT_TYPE, render, totals
 
 __all__ = [
     "CONTENT_TYPE",

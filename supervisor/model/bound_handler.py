@@ -28,9 +28,9 @@ from supervisor.model.job_options import (
     that_belong,
 )
 from supervisor.model.new_job import (
-    Alike,
     EnqueueOptions,
     NewJob,
+    SimilarJobs,
     job_options,
 )
 from supervisor.model.payload import EMPTY, JsonText
@@ -115,7 +115,7 @@ class BoundHandler(Generic[P]):
         does."""
         listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
         texts = self._owner.signature.encode_many(listed) if listed else []
-        jobs: Sequence[NewJob] = Alike(self._job(texts[0]), texts) if listed else []
+        jobs: Sequence[NewJob] = SimilarJobs(self._job(texts[0]), texts) if listed else []
         return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:

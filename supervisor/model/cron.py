@@ -36,7 +36,7 @@ from cronsim import CronSim, CronSimError
 
 from supervisor.errors import InvalidSchedule
 
-__all__ = ["MAX_MISSED", "Cron", "Due", "Entry", "Timetable", "check_missed", "check_zone", "read_line"]
+__all__ = ["MAX_MISSED", "Cron", "CronEntry", "Due", "Timetable", "check_missed", "check_zone", "read_line"]
 
 MAX_MISSED: Final = 1000
 MAX_EXPRESSION_BYTES: Final = 200
@@ -91,7 +91,7 @@ class Cron:
         check_missed(self.missed)
 
 
-class Entry(NamedTuple):
+class CronEntry(NamedTuple):
     """A cron entry as a handler defines it, ready to be stored."""
 
     name: str  # the kind, or kind:name

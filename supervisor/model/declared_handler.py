@@ -23,7 +23,7 @@ from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import signature_of
 from supervisor.model.bound_handler import BoundHandler
-from supervisor.model.cron import Cron, Entry, check_missed
+from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.hooks import StartHook
 from supervisor.model.job import Job
 from supervisor.model.job_options import (
@@ -100,7 +100,7 @@ class Handler(BoundHandler[P]):
     more: Mapping[str, Any]
     signature: Signature
     returns: Returns | None
-    entries: tuple[Entry, ...]
+    entries: tuple[CronEntry, ...]
     batch: int | None
     needs: Needs
     rehearse: bool
@@ -174,11 +174,11 @@ class Handler(BoundHandler[P]):
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
         self.entries = self._entries(cron, json.dumps(own))
 
-    def _entries(self, cron: Sequence[Cron], options: str) -> tuple[Entry, ...]:
+    def _entries(self, cron: Sequence[Cron], options: str) -> tuple[CronEntry, ...]:
         """Return *cron* as it is stored. Names and payloads are checked against this handler."""
         if len(cron) > _MAX_ENTRIES:
             raise InvalidHandler(self.kind, f"cron: has {len(cron)} entries, the limit is {_MAX_ENTRIES}")
-        made: dict[str, Entry] = {}
+        made: dict[str, CronEntry] = {}
         for one in cron:
             try:
                 if one.name is None and len(cron) > 1:
@@ -194,7 +194,7 @@ class Handler(BoundHandler[P]):
                 raise InvalidHandler(
                     self.kind, f"cron entry {one.expression!r}: {error.field}: {error.reason}"
                 ) from None
-            made[name] = Entry(
+            made[name] = CronEntry(
                 name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
                 self.queue, self.priority, self.max_attempts, self.max_crashes, self.unique_key, options,
             )  # fmt: skip

@@ -62,7 +62,7 @@ class Load:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class ForecastFacts:
     """What a forecast needs. Times are seconds since 1970.
 
     Attributes:
@@ -99,7 +99,7 @@ class Facts:
     runs: int = 0
 
 
-def forecast(facts: Facts) -> Forecast:
+def forecast(facts: ForecastFacts) -> Forecast:
     """Estimate when the job of these *facts* will run."""
     if facts.status == "running" and facts.started_at is not None:
         return _running(facts, facts.started_at)
@@ -116,7 +116,7 @@ def forecast(facts: Facts) -> Forecast:
     return Forecast(start, _range(facts.now + early_s + facts.runs_s[0], facts.now + late_s + _longest(facts)))
 
 
-def _held(facts: Facts) -> str | None:
+def _held(facts: ForecastFacts) -> str | None:
     """Why it cannot be known when the job starts."""
     if facts.waits_for is not None:
         return f"the job waits for {facts.waits_for}"
@@ -131,7 +131,7 @@ def _held(facts: Facts) -> str | None:
     return None
 
 
-def _wait(facts: Facts) -> tuple[float, float]:
+def _wait(facts: ForecastFacts) -> tuple[float, float]:
     """The shortest and the longest time from now until the job starts."""
     runs = sum(one.runs for one in facts.load)
     mean_s = sum(one.took_s for one in facts.load) / runs if runs else 0.0
@@ -157,11 +157,11 @@ def _wait(facts: Facts) -> tuple[float, float]:
     return max(due_s, early_s), max(due_s + _WAKE_S, late_s)
 
 
-def _goes_first(one: Load, facts: Facts) -> bool:
+def _goes_first(one: Load, facts: ForecastFacts) -> bool:
     return one.queue != facts.queue or one.priority < facts.priority
 
 
-def _running(facts: Facts, started_at: float) -> Forecast:
+def _running(facts: ForecastFacts, started_at: float) -> Forecast:
     start = _range(started_at, started_at)
     ran_s = facts.now - started_at
     longer = [took_s for took_s in facts.runs_s if took_s > ran_s]
@@ -171,7 +171,7 @@ def _running(facts: Facts, started_at: float) -> Forecast:
     return Forecast(start, _range(max(facts.now, started_at + longer[0]), started_at + _longest(facts)))
 
 
-def _longest(facts: Facts) -> float:
+def _longest(facts: ForecastFacts) -> float:
     return facts.runs_s[-1] * (_LONG if facts.runs < _FEW else 1.0) + _WAKE_S
 
 

@@ -22,7 +22,7 @@ LEAST_BYTES: Final = 4 * 1024
 _OF_EVERY_LINE: Final = frozenset({"timestamp", "level", "logger", "event", "exception"})
 
 
-class Line(NamedTuple):
+class LogLine(NamedTuple):
     """One line of a run. `left_out` lines came right before it and are not kept."""
 
     number: int
@@ -98,12 +98,12 @@ def _cut(text: str, chars: int) -> str:
     return f"{text[:half]} [{len(text) - 2 * half} characters left out] {text[len(text) - half :]}"
 
 
-def read_lines(text: str) -> list[Line]:
+def read_lines(text: str) -> list[LogLine]:
     """The lines in the *text* of an excerpt. NaN becomes text and half a surrogate pair "?", so all can be printed."""
     printable = json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False).encode(errors="replace")
     lines, before = [], 0
     for number, at, level, logger, message, exception, fields in json.loads(printable):
         when = datetime.fromtimestamp(at, UTC)
-        lines.append(Line(number, when, level, logger, message, fields, exception or None, number - before - 1))
+        lines.append(LogLine(number, when, level, logger, message, fields, exception or None, number - before - 1))
         before = number
     return lines

@@ -290,7 +290,7 @@ class NewJob:
         return named
 
 
-class Alike(Sequence[NewJob]):
+class SimilarJobs(Sequence[NewJob]):
     """Jobs that differ only in their payloads. They are checked once, and each NewJob is made only when it is needed.
 
     Args:
@@ -323,7 +323,7 @@ class Alike(Sequence[NewJob]):
 
 def variants(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return some of *jobs* that together have all the options that any of *jobs* has."""
-    return (jobs.first,) if isinstance(jobs, Alike) else jobs
+    return (jobs.first,) if isinstance(jobs, SimilarJobs) else jobs
 
 
 def sealed_payload(payload: JsonText) -> JsonText:
@@ -335,14 +335,14 @@ def all_sealed(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return *jobs* as they are stored: with encrypted payloads if this process has keys."""
     if sealing.keyring() is None:
         return jobs
-    if isinstance(jobs, Alike):
-        return Alike(jobs.first, [JsonText(sealing.seal(text)) for text in jobs.texts()])
+    if isinstance(jobs, SimilarJobs):
+        return SimilarJobs(jobs.first, [JsonText(sealing.seal(text)) for text in jobs.texts()])
     return [job.sealed() for job in jobs]
 
 
 def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     """Return the element of each job."""
-    if not isinstance(jobs, Alike):
+    if not isinstance(jobs, SimilarJobs):
         return [job.element(on_conflict) for job in jobs]
     head = jobs.first.element_head(on_conflict)
     return [f"{head}{payload}}}" for payload in jobs.texts()]

@@ -82,7 +82,7 @@ class Address:
             raise BrokerRefused(setting, "names no host")
         user, password = _login(authority)
         if password:
-            secrets.remember(secrets.Address("", secrets=(password,)))
+            secrets.remember(secrets.CheckedAddress("", secrets=(password,)))
         return cls(
             text=text.strip(),
             scheme=scheme.lower(),

@@ -39,7 +39,7 @@ _SETTLE_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class SettledPositions:
     """Positions below which no event can appear once all transactions in `open` have ended."""
 
     positions: dict[int, int]
@@ -54,14 +54,14 @@ class Reader:
         self._schema = settings.schema_
         self._backlog = backlog
         self._relay = relay
-        self._seen: relay_sql.Snapshot | None = None
+        self._seen: relay_sql.TransactionSnapshot | None = None
         self._late_left: frozenset[int] = frozenset()
         self._turn = 0
         self._next_sweep = 0.0
         self._swept = 0
         self._sweep_cost = 0.0
         self._next_settle = 0.0
-        self._settled: Settled | None = None
+        self._settled: SettledPositions | None = None
         self._lows: dict[int, tuple[int, int]] = {}
 
     @property
@@ -91,7 +91,7 @@ class Reader:
         each = max(1, -(-room // max(1, busy)))
         since = self._seen
         if since is not None and self._late_left:
-            since = relay_sql.Snapshot(since.next, since.open | self._late_left)
+            since = relay_sql.TransactionSnapshot(since.next, since.open | self._late_left)
         backlog.begin_look()
         positions = [(part.number, part.pos) for part in parts]
         try:
@@ -118,7 +118,11 @@ class Reader:
         # If the answer has not all late rows, the next look asks for the same transactions again.
         whole = len(late) < _MOST_LATE
         self._late_left = frozenset() if whole or since is None else since.open
-        self._seen = snapshot if whole or since is None else relay_sql.Snapshot(since.next, snapshot.open | since.open)
+        self._seen = (
+            snapshot
+            if whole or since is None
+            else relay_sql.TransactionSnapshot(since.next, snapshot.open | since.open)
+        )
         self._take(rows, dict(positions), each, room)
         if time.monotonic() >= self._next_settle:
             self._next_settle = time.monotonic() + _SETTLE_S
@@ -172,7 +176,7 @@ class Reader:
         if lows:
             await self._link.call(lambda conn: relay_sql.raise_low(conn, self._schema, relay=self._relay, lows=lows))
         positions = {part.number: part.pos for part in self._backlog.parts.values() if part.pos >= 0}
-        self._settled = Settled(positions, seen.open)
+        self._settled = SettledPositions(positions, seen.open)
 
 
 def _event(row: relay_sql.Row) -> Event:

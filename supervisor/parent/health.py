@@ -66,7 +66,7 @@ LIMITS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class HealthFacts:
     state: ServiceState = ServiceState.STARTING
     workers_ready: int = 0
     workers_total: int = 0
@@ -82,7 +82,7 @@ class HealthState:
     def __init__(self, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._tick = now()
-        self._facts = Facts()
+        self._facts = HealthFacts()
         self.listening = False
         """Whether notifications arrive."""
         self.lateness = Lateness(LIMITS, now=now)
@@ -93,7 +93,7 @@ class HealthState:
         self._tick = self._now()
 
     @property
-    def facts(self) -> Facts:
+    def facts(self) -> HealthFacts:
         return self._facts
 
     def set_state(self, state: ServiceState) -> None:

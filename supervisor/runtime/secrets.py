@@ -57,7 +57,7 @@ class UnknownOption(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
+class CheckedAddress:
     """A checked address. The driver gets `text`: the same address, with an unescaped password percent-encoded."""
 
     text: str = field(repr=False)
@@ -66,7 +66,7 @@ class Address:
     secrets: tuple[str, ...] = field(default=(), repr=False)
 
 
-def parse(text: str) -> Address:
+def parse(text: str) -> CheckedAddress:
     """The address in *text*, a `postgresql://` URL or libpq's key=value form.
 
     A URL whose password contains unescaped reserved characters (`@ # % / ? :`
@@ -92,7 +92,7 @@ def parse(text: str) -> Address:
     return _parse_pairs(text)
 
 
-def _parse_url(rest: str) -> Address:
+def _parse_url(rest: str) -> CheckedAddress:
     problem = ""
     head, at, tail = rest.partition("@")
     if not at or "/" in head:  # libpq looks for user and password before the first slash only
@@ -121,7 +121,7 @@ def _parse_url(rest: str) -> Address:
     )
 
 
-def _address(head: str, at: str, tail: str, *, literal: bool) -> Address:
+def _address(head: str, at: str, tail: str, *, literal: bool) -> CheckedAddress:
     tail, dbname, secrets = _check_tail(tail)
     user, colon, password = head.partition(":")
     if not literal:
@@ -129,7 +129,7 @@ def _address(head: str, at: str, tail: str, *, literal: bool) -> Address:
     if password:
         secrets = (*secrets, password)
     prefix = quote(user, safe="") + (":" + quote(password, safe="") if colon else "") + at
-    return Address("postgresql://" + prefix + tail, user or None, dbname, secrets)
+    return CheckedAddress("postgresql://" + prefix + tail, user or None, dbname, secrets)
 
 
 def _check_tail(tail: str) -> tuple[str, str | None, tuple[str, ...]]:
@@ -197,7 +197,7 @@ _PAIR = re.compile(
 )
 
 
-def _parse_pairs(text: str) -> Address:
+def _parse_pairs(text: str) -> CheckedAddress:
     values: dict[str, str] = {}
     position, count = 0, 0
     while position < len(text):
@@ -214,13 +214,13 @@ def _parse_pairs(text: str) -> Address:
         position = match.end()
     _check_port(values.get("port"))
     secrets = tuple(values[key] for key in sorted(SECRET_KEYWORDS) if values.get(key))
-    return Address(text, values.get("user"), values.get("dbname"), secrets)
+    return CheckedAddress(text, values.get("user"), values.get("dbname"), secrets)
 
 
 _known: set[str] = set()
 
 
-def remember(address: Address) -> None:
+def remember(address: CheckedAddress) -> None:
     """Let `mask` hide the secrets of this address from now on, even where they stand outside of an address."""
     for secret in address.secrets:
         # A password that is also a common word protects nothing, and hiding it would blank half of every line.
@@ -234,7 +234,7 @@ class Source:
 
     Attributes:
         path: The file.
-        first: The address in the file when this process started, as `Address.text`.
+        first: The address in the file when this process started, as `CheckedAddress.text`.
     """
 
     def __init__(self, path: str, first: str, read_text: Callable[[str], str]) -> None:
@@ -243,7 +243,7 @@ class Source:
         self._read_text = read_text
         self._last = parse(first)
 
-    def read(self) -> Address:
+    def read(self) -> CheckedAddress:
         """The address in the file now; the last valid one while the file is unreadable or contains no address."""
         try:
             self._last = parse(self._read_text(self.path))

@@ -215,14 +215,16 @@ class Settings(Fields):
                     secrets.follow(path, value.get_secret_value(), lambda path: read_secret("database_url", path))
         for word in WORDS:
             if value := getattr(self, word):
-                secrets.remember(secrets.Address("", secrets=(value.get_secret_value(),)))
+                secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))
         if self.payload_keys is not None:
             keys = self.payload_keys.get_secret_value()
-            secrets.remember(secrets.Address("", secrets=tuple(key.strip() for key in keys.split(",") if key.strip())))
+            secrets.remember(
+                secrets.CheckedAddress("", secrets=tuple(key.strip() for key in keys.split(",") if key.strip()))
+            )
             sealing.use(keys)
         for broker in BROKERS:
             if value := getattr(self, broker):
-                secrets.remember(secrets.Address("", secrets=broker_secrets(value.get_secret_value())))
+                secrets.remember(secrets.CheckedAddress("", secrets=broker_secrets(value.get_secret_value())))
 
     def redacted(self) -> dict[str, Any]:
         """Every setting by its name, with hidden passwords, for logs and screens."""

@@ -18,8 +18,8 @@ from supervisor.model.handler import Handler
 from supervisor.runtime.sealing import open_
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation, Row
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Row, Steps
 
 _MOST_SHOWN: Final = 10
 
@@ -105,7 +105,7 @@ def assert_enqueued(
     )
     where = queue_schema(schema)
 
-    def steps() -> Steps[list[EnqueuedJob]]:
+    def steps() -> Operation[list[EnqueuedJob]]:
         __tracebackhide__ = True
         return wanted.judge((yield from testing_sql.listed(where)))
 

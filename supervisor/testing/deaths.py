@@ -22,7 +22,7 @@ from supervisor.testing.surroundings import OnConnection, on_connection
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.db.queries.steps import StoredStep, Wait, Waited
+    from supervisor.db.queries.steps import StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.new_job import NewJob
     from supervisor.testing.drain import Wishes
@@ -36,7 +36,7 @@ class Died(BaseException):
 
 
 @dataclass(slots=True)
-class Plan:
+class DeathPlan:
     """When a process of the job dies.
 
     Attributes:
@@ -57,7 +57,7 @@ class Plan:
 class Process:
     """The process of one run."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: DeathPlan) -> None:
         self._plan = plan
         self.dead = False
 
@@ -82,7 +82,7 @@ class MortalRuns(Runs):
         job_id: The job. None as long as it is not enqueued.
     """
 
-    def __init__(self, conn: object, adapter: Adapter, schema: str, plan: Plan) -> None:
+    def __init__(self, conn: object, adapter: Adapter, schema: str, plan: DeathPlan) -> None:
         super().__init__(conn, adapter, schema)
         self.job_id: int | None = None
         self._plan = plan
@@ -132,13 +132,13 @@ class _Mortal(OnConnection):
         await super().store(run, step, error, ran_s)
         self._process.at(f"after {'the start of ' if step.state == 'begun' and error is None else ''}{name} is stored")
 
-    async def wait(self, run: Run, wait: Wait) -> Waited:
+    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         self._process.lives()
         answer = await super().wait(run, wait)
         self._process.at(f"after the {'start' if answer.state == 'waiting' else 'end'} of the wait {_name(wait)}")
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> Waited:
+    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
         self._process.lives()
         return await super().gather(run, wait, jobs)
 

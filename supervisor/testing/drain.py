@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, over
 
 from supervisor import adapters
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
-from supervisor.adapters.steps import drive, drive_async
+from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.worker import Settled
+from supervisor.db.queries.worker import SettledJob
 from supervisor.db.statements import queue_schema
 from supervisor.model.backoff import Backoff
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
@@ -35,8 +35,8 @@ from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.adapters.steps import Steps
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.worker.services import Offers
 
@@ -82,7 +82,7 @@ class Call:
 
 
 #: What is to be done next: steps on the connection, or work between them. The answer is its result.
-Wishes: TypeAlias = "Generator[Steps[Any] | Performs, Any, T]"
+Wishes: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
 
 
 @overload
@@ -213,11 +213,11 @@ class Runs:
             kept = yield testing_sql.unguard()
         run = performance.run
         done = run.finished or (run.outcome is not None and run.outcome.event == "done")
-        settled: Settled | None = None
+        settled: SettledJob | None = None
         if done and kept:
             outcome = Outcome.done()
             if run.finished or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
-                settled = Settled(job.id, "done", None)
+                settled = SettledJob(job.id, "done", None)
         else:
             run.outcome = _ABORTED if done else run.outcome
             item = settlement_of(run, Backoff())
@@ -239,7 +239,7 @@ class Runs:
             )
 
 
-def _ran(performance: Performance, outcome: Outcome, settled: Settled) -> Ran:
+def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran:
     job = performance.run.job
     reason = outcome.reason
     if settled.status == "cancelled" and outcome.event != "expired":

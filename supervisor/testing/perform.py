@@ -24,7 +24,7 @@ from supervisor.testing.hooks import call_in_thread, call_outside, concerning, p
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
 from supervisor.worker.run import Run
-from supervisor.worker.services import RunServices
+from supervisor.worker.services import WorkerRunServices
 
 if TYPE_CHECKING:
     from supervisor.db.queries.worker import ClaimedJob
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from supervisor.worker.transactions import FinishingTransaction
 
 
-class Services(RunServices):
+class Services(WorkerRunServices):
     """The services behind the Job object of a handler in a test."""
 
     __slots__ = ()

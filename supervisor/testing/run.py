@@ -16,7 +16,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.testing.perform import Performance
 from supervisor.testing.ran import Ran
 from supervisor.testing.surroundings import OneRun, without_database
-from supervisor.testing.transitions import Event, Status, apply
+from supervisor.testing.transitions import JobEvent, Status, apply
 from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:
@@ -94,16 +94,16 @@ def _foretold(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
     run = performance.run
     item = settlement_of(run, Backoff())
     outcome: Outcome = item.outcome
-    event, reason = Event(outcome.event), outcome.reason
+    event, reason = JobEvent(outcome.event), outcome.reason
     wait: tuple[float, float] | None = None
-    if cancel and event is not Event.DONE:
-        event, reason = Event.CANCEL, "operator"
-    elif event is Event.FAILED and run.job.attempt >= run.job.max_attempts:
-        event, reason = Event.EXHAUSTED, "attempts"
+    if cancel and event is not JobEvent.DONE:
+        event, reason = JobEvent.CANCEL, "operator"
+    elif event is JobEvent.FAILED and run.job.attempt >= run.job.max_attempts:
+        event, reason = JobEvent.EXHAUSTED, "attempts"
     status = apply(Status.RUNNING, event).to
-    if event is Event.WAITING:
+    if event is JobEvent.WAITING:
         wait = None if steps.due_in_s is None else (steps.due_in_s, steps.due_in_s)
-    elif status is Status.QUEUED and event is not Event.UNAVAILABLE:
+    elif status is Status.QUEUED and event is not JobEvent.UNAVAILABLE:
         wait = _wait(outcome, run.job.attempt, Backoff(item.base_s, item.cap_s))
     return Ran(
         id=run.job.id,

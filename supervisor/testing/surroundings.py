@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 from supervisor.adapters import psycopg
 from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.steps import StepNote, Waited
+from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
 from supervisor.model.handler import registry
 from supervisor.testing import own_loop
@@ -32,8 +32,8 @@ from supervisor.worker.transactions import Transactions
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.adapters.steps import Steps
-    from supervisor.db.queries.steps import Ended, StoredStep, Wait
+    from supervisor.adapters.operation import Operation
+    from supervisor.db.queries.steps import GatheredJob, StoredStep, Wait
     from supervisor.model.new_job import NewJob
     from supervisor.worker.run import Run
 
@@ -59,7 +59,7 @@ def _unreported(run: Run, share: float, note: str | None) -> None:
 
 
 class OneRun:
-    """The steps of a run without a database. `Steps` itself remembers them; there is no later run.
+    """The steps of a run without a database. `Operation` itself remembers them; there is no later run.
 
     Attributes:
         due_in_s: When the job goes on that waits; None if that is unknown.
@@ -75,22 +75,22 @@ class OneRun:
         """There was no earlier run."""
         return []
 
-    async def wait(self, run: Run, wait: Wait) -> Waited:
+    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         """Let the run wait, unless its time has come."""
         seconds = wait.for_s
         if wait.until is not None:
             seconds = (wait.until - datetime.now(UTC)).total_seconds()
         if seconds is not None and seconds <= 0:
-            return Waited("done", None, None)
+            return WaitAnswer("done", None, None)
         if seconds is not None:
             self.due_in_s = seconds if self.due_in_s is None else min(seconds, self.due_in_s)
-        return Waited("waiting", None, None)
+        return WaitAnswer("waiting", None, None)
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> Waited:
+    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
         """Let the run wait: nothing runs *jobs*."""
-        return Waited("waiting", None, None)
+        return WaitAnswer("waiting", None, None)
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[Ended]:
+    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
         """Fail: a run without a database never sees the end of other jobs."""
         raise NotImplementedError
 
@@ -134,7 +134,7 @@ class OnConnection:
         """The steps that the job has begun."""
         return await self._kept(testing_sql.steps_of(self.schema, run.job.id))
 
-    async def wait(self, run: Run, wait: Wait) -> Waited:
+    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         """Let *run* wait, or learn that its wait is over. Raises LeaseLost."""
         job = run.job
         answer = await self._kept(testing_sql.wait_step(self.schema, self._session, job.id, job.token, wait))
@@ -142,12 +142,12 @@ class OnConnection:
             raise LeaseLost(job.id)
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> Waited:
+    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
         """Enqueue *jobs* and let *run* wait for them. Raises LeaseLost."""
         made = await self._use(lambda: enqueue_many(self._conn, jobs, schema=self.schema))
         return await self.wait(run, wait._replace(jobs=tuple(one.id for one in made)))
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[Ended]:
+    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
         """How the jobs *ids* have ended, in this order."""
         return await self._kept(testing_sql.gathered(self.schema, ids))
 
@@ -186,10 +186,10 @@ class OnConnection:
 
     # ---- the connection
 
-    async def _kept(self, steps: Steps[T]) -> T:
+    async def _kept(self, steps: Operation[T]) -> T:
         """Run *steps*. What was written up to their end stays, also if the handler fails later."""
 
-        def kept() -> Steps[T]:
+        def kept() -> Operation[T]:
             answer = yield from steps
             yield from testing_sql.guard_again(self._adapter)
             return answer
@@ -218,5 +218,5 @@ class OnConnection:
 _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)
 
 
-def _nothing() -> Steps[None]:
+def _nothing() -> Operation[None]:
     yield from ()

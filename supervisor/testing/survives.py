@@ -24,13 +24,13 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
-from supervisor.testing.deaths import MortalRuns, Plan
+from supervisor.testing.deaths import DeathPlan, MortalRuns
 from supervisor.testing.drain import Call, carry_out
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.db.queries.steps import Ended
+    from supervisor.db.queries.steps import GatheredJob
     from supervisor.model.new_job import NewJob
     from supervisor.testing.drain import Wishes
     from supervisor.testing.ran import Ran
@@ -136,10 +136,10 @@ class _Trials:
 
     def all(self) -> Wishes[list[str]]:
         """Run the job without a death, and then with each death."""
-        first = yield from self._trial(Plan())
+        first = yield from self._trial(DeathPlan())
         if first.status != "done":
             raise AssertionError(f"{self.job.kind} does not succeed, without any death: {first.status}, {first.error}")
-        plan = Plan()
+        plan = DeathPlan()
         second = yield from self._trial(plan)
         if differences := second.differences(first):
             raise AssertionError(
@@ -149,7 +149,7 @@ class _Trials:
             )
         deaths = []
         for number in range(1, len(plan.points) + 1):
-            deadly = Plan(number)
+            deadly = DeathPlan(number)
             end = yield from self._trial(deadly)
             if deadly.death is None:
                 raise AssertionError(
@@ -162,7 +162,7 @@ class _Trials:
             deaths.append(deadly.death)
         return deaths
 
-    def _trial(self, plan: Plan) -> Wishes[_End]:
+    def _trial(self, plan: DeathPlan) -> Wishes[_End]:
         """Let the job run to its end, and undo what it did in the database."""
         undone: bool = yield testing_sql.begin_trial(self.adapter)
         try:
@@ -201,7 +201,7 @@ class _Trials:
             raise AssertionError(f"{self.job.kind} has not ended after {_MOST_RUNS} runs")
         yield from runs.end()
         kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
-        ended: list[Ended] = yield testing_sql.gathered(self.schema, [job_id])
+        ended: list[GatheredJob] = yield testing_sql.gathered(self.schema, [job_id])
         state = copy.deepcopy((yield Call(self.state)))  # it may be an object that the next run changes
         [one] = ended
         jobs = Counter(kind for id_, kind in kinds.items() if id_ > job_id)

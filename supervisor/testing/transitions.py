@@ -36,7 +36,7 @@ class Status(StrEnum):
     CANCELLED = "cancelled"
 
 
-class Event(StrEnum):
+class JobEvent(StrEnum):
     """What can happen to a job."""
 
     CLAIM = "claim"
@@ -87,59 +87,59 @@ class Move:
 
 #: The events that a run may report to the database. Only the database knows a job's counts. So it decides itself when
 #: `failed` becomes `exhausted`, `crashed` `crashed_out`, `suspect` `suspect_out`, and `unknown` `unknown_out`.
-SETTLE_EVENTS: Final[frozenset[Event]] = frozenset(
+SETTLE_EVENTS: Final[frozenset[JobEvent]] = frozenset(
     {
-        Event.DONE,
-        Event.FAILED,
-        Event.DEAD,
-        Event.SNOOZED,
-        Event.WAITING,
-        Event.RELEASED,
-        Event.INTERRUPTED,
-        Event.CRASHED,
-        Event.SUSPECT,
-        Event.UNKNOWN,
-        Event.EXPIRED,
-        Event.UNAVAILABLE,
-        Event.HELD,
+        JobEvent.DONE,
+        JobEvent.FAILED,
+        JobEvent.DEAD,
+        JobEvent.SNOOZED,
+        JobEvent.WAITING,
+        JobEvent.RELEASED,
+        JobEvent.INTERRUPTED,
+        JobEvent.CRASHED,
+        JobEvent.SUSPECT,
+        JobEvent.UNKNOWN,
+        JobEvent.EXPIRED,
+        JobEvent.UNAVAILABLE,
+        JobEvent.HELD,
     }
 )
 
-TRANSITIONS: Final[Mapping[tuple[Status, Event], Move]] = MappingProxyType(
+TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
     {
-        (Status.QUEUED, Event.CLAIM): Move(Status.RUNNING, attempts=+1),
-        (Status.QUEUED, Event.CANCEL): Move(Status.CANCELLED),
-        (Status.QUEUED, Event.EXPIRED): Move(Status.CANCELLED),
-        (Status.RUNNING, Event.DONE): Move(Status.DONE),
+        (Status.QUEUED, JobEvent.CLAIM): Move(Status.RUNNING, attempts=+1),
+        (Status.QUEUED, JobEvent.CANCEL): Move(Status.CANCELLED),
+        (Status.QUEUED, JobEvent.EXPIRED): Move(Status.CANCELLED),
+        (Status.RUNNING, JobEvent.DONE): Move(Status.DONE),
         # The handler ended without killing its worker, so the job is not a suspect.
-        (Status.RUNNING, Event.FAILED): Move(Status.QUEUED, suspect=False, later=True),
-        (Status.RUNNING, Event.EXHAUSTED): Move(Status.DEAD),
-        (Status.RUNNING, Event.DEAD): Move(Status.DEAD),
-        (Status.RUNNING, Event.SNOOZED): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
+        (Status.RUNNING, JobEvent.FAILED): Move(Status.QUEUED, suspect=False, later=True),
+        (Status.RUNNING, JobEvent.EXHAUSTED): Move(Status.DEAD),
+        (Status.RUNNING, JobEvent.DEAD): Move(Status.DEAD),
+        (Status.RUNNING, JobEvent.SNOOZED): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
         # A job waits in a step that it has reached, so its failures before that no longer count.
-        (Status.RUNNING, Event.WAITING): Move(Status.QUEUED, suspect=False, later=True, reset=True),
-        (Status.RUNNING, Event.RELEASED): Move(Status.QUEUED, attempts=-1),
-        (Status.RUNNING, Event.INTERRUPTED): Move(Status.QUEUED, attempts=-1),
-        (Status.RUNNING, Event.CRASHED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
-        (Status.RUNNING, Event.CRASHED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
-        (Status.RUNNING, Event.SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
-        (Status.RUNNING, Event.SUSPECT_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
-        (Status.RUNNING, Event.REAPED_SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
-        (Status.RUNNING, Event.REAPED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
-        (Status.RUNNING, Event.REAPED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
-        (Status.RUNNING, Event.UNKNOWN): Move(Status.QUEUED, attempts=-1, later=True),
-        (Status.RUNNING, Event.UNKNOWN_OUT): Move(Status.DEAD, attempts=-1),
-        (Status.RUNNING, Event.UNAVAILABLE): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
-        (Status.RUNNING, Event.HELD): Move(Status.QUEUED, attempts=-1, later=True),
-        (Status.RUNNING, Event.CANCEL): Move(Status.CANCELLED),
-        (Status.RUNNING, Event.EXPIRED): Move(Status.CANCELLED, attempts=-1),
-        (Status.DEAD, Event.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
-        (Status.CANCELLED, Event.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
+        (Status.RUNNING, JobEvent.WAITING): Move(Status.QUEUED, suspect=False, later=True, reset=True),
+        (Status.RUNNING, JobEvent.RELEASED): Move(Status.QUEUED, attempts=-1),
+        (Status.RUNNING, JobEvent.INTERRUPTED): Move(Status.QUEUED, attempts=-1),
+        (Status.RUNNING, JobEvent.CRASHED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
+        (Status.RUNNING, JobEvent.CRASHED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
+        (Status.RUNNING, JobEvent.SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
+        (Status.RUNNING, JobEvent.SUSPECT_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
+        (Status.RUNNING, JobEvent.REAPED_SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
+        (Status.RUNNING, JobEvent.REAPED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
+        (Status.RUNNING, JobEvent.REAPED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
+        (Status.RUNNING, JobEvent.UNKNOWN): Move(Status.QUEUED, attempts=-1, later=True),
+        (Status.RUNNING, JobEvent.UNKNOWN_OUT): Move(Status.DEAD, attempts=-1),
+        (Status.RUNNING, JobEvent.UNAVAILABLE): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
+        (Status.RUNNING, JobEvent.HELD): Move(Status.QUEUED, attempts=-1, later=True),
+        (Status.RUNNING, JobEvent.CANCEL): Move(Status.CANCELLED),
+        (Status.RUNNING, JobEvent.EXPIRED): Move(Status.CANCELLED, attempts=-1),
+        (Status.DEAD, JobEvent.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
+        (Status.CANCELLED, JobEvent.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
     }
 )
 
 
-def apply(status: Status, event: Event) -> Move:
+def apply(status: Status, event: JobEvent) -> Move:
     """What *event* does to a job in *status*.
 
     Raises:

@@ -27,19 +27,19 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import ConfigDict, Field, TypeAdapter, ValidationError
 
-from supervisor.model.cron import Entry
+from supervisor.model.cron import CronEntry
 
 MAX_TEXT: Final = 100_000  # characters of a traceback; so the longest message stays far below channel.MAX_MESSAGE_BYTES
 
 
-class Lane(NamedTuple):
+class LaneName(NamedTuple):
     """A (queue, priority) pair."""
 
     queue: str
     priority: int
 
 
-class Mark(NamedTuple):
+class LaneStart(NamedTuple):
     """Where a claim starts to read a lane: no claimable job is known before (at_us, id)."""
 
     queue: str
@@ -76,8 +76,8 @@ class Wake:
 class Lanes:
     """Lanes that exist, with their published marks, and lanes that no longer exist."""
 
-    lanes: tuple[Mark, ...] = ()
-    remove: tuple[Lane, ...] = ()
+    lanes: tuple[LaneStart, ...] = ()
+    remove: tuple[LaneName, ...] = ()
     t: Literal["lanes"] = "lanes"
 
 
@@ -94,7 +94,7 @@ class Foreign:
 
 
 @dataclass(frozen=True, slots=True)
-class Needs:
+class NeedStates:
     """What jobs lack or have lacked lately, each with the time when it was closed; None if jobs may run."""
 
     known: dict[str, int | None]
@@ -202,7 +202,7 @@ class Ready:
     kinds: tuple[str, ...]
     rss: int  # resident memory at the start, in bytes
     queues: tuple[str, ...] = ()  # the queues known by name, in the order of their numbers on the scoreboard
-    entries: tuple[Entry, ...] = ()  # cron entries
+    entries: tuple[CronEntry, ...] = ()  # cron entries
     declared: dict[str, str] = field(default_factory=dict)  # for each kind, the job options of its handler, as JSON
     t: Literal["ready"] = "ready"
 
@@ -276,7 +276,7 @@ class BootFailed:
         return self.t
 
 
-ToWorker = Wake | Lanes | Foreign | Needs | Slots | Isolate | HandBack | Drain | CancelJob | Stop
+ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Stop
 ToParent = Starting | Ready | Hungry | More | Isolated | Drained | BootFailed
 Message = ToWorker | ToParent
 

@@ -19,7 +19,7 @@ from collections.abc import Hashable, Iterator
 from itertools import islice
 from typing import Final
 
-from supervisor.wire.messages import CancelJob, Lane, Lanes, Mark, Message, SetBack, Wake
+from supervisor.wire.messages import CancelJob, LaneName, Lanes, LaneStart, Message, SetBack, Wake
 
 MAX_CONTROL: Final = 4096  # a worker holds fewer jobs than that to cancel
 MAX_SET_BACK: Final = 128
@@ -31,7 +31,7 @@ class Outgoing:
 
     def __init__(self) -> None:
         self._control: dict[Hashable, Message] = {}
-        self._lanes: dict[Lane, Mark | None] = {}
+        self._lanes: dict[LaneName, LaneStart | None] = {}
         self._wake: WakeSum | None = None
 
     def __bool__(self) -> bool:
@@ -46,7 +46,7 @@ class Outgoing:
                 self._wake.add(message)
         elif isinstance(message, Lanes):
             for mark in message.lanes:
-                self._lanes[Lane(mark.queue, mark.priority)] = mark
+                self._lanes[LaneName(mark.queue, mark.priority)] = mark
             for lane in message.remove:
                 self._lanes[lane] = None
         else:
@@ -81,7 +81,7 @@ class WakeSum:
 
     def __init__(self, first: Wake) -> None:
         self._queue = first.queue
-        self._lanes: dict[Lane, int] = {}
+        self._lanes: dict[LaneName, int] = {}
         self._all = first.all_back_to_us
         self._add_lanes(first.set_back)
 
@@ -96,7 +96,7 @@ class WakeSum:
         for queue, priority, at_us in points:
             if self._all is not None and at_us >= self._all:
                 continue
-            lane = Lane(queue, priority)
+            lane = LaneName(queue, priority)
             known = self._lanes.get(lane)
             if known is None or at_us < known:
                 self._lanes[lane] = at_us

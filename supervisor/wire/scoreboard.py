@@ -59,16 +59,16 @@ from supervisor.wire.scoreboard_layout import (
     TOP,
     VOID,
     WITHDRAWN,
-    Entry,
     Glance,
     Phase,
-    Snapshot,
+    ScoreboardEntry,
+    ScoreboardSnapshot,
     WorkerState,
     cut,
     decode,
 )
 
-__all__ = ["Entry", "Glance", "Phase", "Scoreboard", "ScoreboardFull", "Snapshot", "WorkerState"]
+__all__ = ["Glance", "Phase", "Scoreboard", "ScoreboardEntry", "ScoreboardFull", "ScoreboardSnapshot", "WorkerState"]
 
 _NAN: Final = math.nan
 # The parent searches the phases many times a second. Most entries are free, and few of the others have started.
@@ -320,24 +320,24 @@ class Scoreboard:
         """Withdraw all jobs of claims whose answers the worker has not read yet."""
         self._words[VOID] = monotonic_ns()
 
-    def read(self) -> Snapshot:
-        """What the worker does now, or did last. Each entry is consistent, unless `Entry.torn` is set."""
+    def read(self) -> ScoreboardSnapshot:
+        """What the worker does now, or did last. Each entry is consistent, unless `ScoreboardEntry.torn` is set."""
         found = (self._entry(held.start()) for held in _HELD.finditer(self._phases.tobytes()))
         return self._snapshot([entry for entry in found if entry is not None])
 
-    def started(self) -> list[Entry]:
+    def started(self) -> list[ScoreboardEntry]:
         """The entries of the jobs that run. This is cheap even if many others wait."""
         found = (self._entry(index) for index in self.glance().started)
         return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
 
-    def read_header(self) -> Snapshot:
+    def read_header(self) -> ScoreboardSnapshot:
         """The same without entries. This is cheap even if the worker holds many jobs."""
         return self._snapshot([])
 
-    def _snapshot(self, entries: list[Entry]) -> Snapshot:
+    def _snapshot(self, entries: list[ScoreboardEntry]) -> ScoreboardSnapshot:
         words = self._words
         state = words[STATE]
-        return Snapshot(
+        return ScoreboardSnapshot(
             pid=words[PID],
             session=self._signed[SESSION],
             tick_ns=words[TICK],
@@ -368,7 +368,7 @@ class Scoreboard:
         newest = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
         return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest)
 
-    def overdue(self, now_ns: int, among: Sequence[int] | None = None) -> list[Entry]:
+    def overdue(self, now_ns: int, among: Sequence[int] | None = None) -> list[ScoreboardEntry]:
         """The started jobs whose deadline has passed, *among* these entries or all."""
         words = self._words
         found = []
@@ -380,7 +380,7 @@ class Scoreboard:
                     found.append(entry)
         return found
 
-    def _entry(self, index: int) -> Entry | None:
+    def _entry(self, index: int) -> ScoreboardEntry | None:
         start = HEADER + index * ENTRY
         last = b""
         for _ in range(8):
@@ -390,7 +390,7 @@ class Scoreboard:
             last = copy
         return self._decode(index, last, torn=True)
 
-    def _decode(self, index: int, copy: bytes, *, torn: bool) -> Entry | None:
+    def _decode(self, index: int, copy: bytes, *, torn: bool) -> ScoreboardEntry | None:
         entry = decode(index, copy, torn=torn, killed=self._killed)
         if entry is not None:
             self._read[index] = (entry.job_id, entry.token)

@@ -105,7 +105,7 @@ class WorkerState(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ScoreboardEntry:
     """One job that a worker holds. Times are monotonic nanoseconds; 0 means none."""
 
     index: int
@@ -129,7 +129,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class ScoreboardSnapshot:
     """One read of a scoreboard: what its worker does, and which jobs it holds."""
 
     pid: int
@@ -141,7 +141,7 @@ class Snapshot:
     next_session: int  # the session it is about to move to; its jobs may be leased to either
     ended: int  # jobs ended since its start
     rss: int  # bytes, as of its last tick
-    entries: list[Entry]
+    entries: list[ScoreboardEntry]
     counted: int = 0  # runs that are in the metrics and no longer on the scoreboard
 
     def runs_named(self) -> dict[str, list[str] | list[int]]:
@@ -165,7 +165,7 @@ def cut(text: str, limit: int) -> bytes:
     return text[:limit].encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
 
-def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, int], bool]) -> Entry | None:
+def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, int], bool]) -> ScoreboardEntry | None:
     """Decode *copy*, the bytes of the entry at *index*; None if the entry is free.
 
     Args:
@@ -182,7 +182,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         torn = True  # overwritten by a handler: "started" neither loses the job nor acknowledges it
         phase, event, kind_length, error_length = min(phase, Phase.STARTED), 0, 0, 0
     returned = phase == Phase.RETURNED
-    return Entry(
+    return ScoreboardEntry(
         index=index,
         job_id=job_id,
         token=token,

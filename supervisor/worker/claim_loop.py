@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Answer, ClaimedJob, Settled
+from supervisor.db.queries.worker import ClaimedJob, SettledJob, WorkAnswer
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
 from supervisor.model.outcome import Outcome
@@ -402,13 +402,13 @@ class ClaimLoop:
     def _plan(self, suspect: bool) -> tuple[list[worker_sql.Lane], list[worker_sql.Mark], float]:
         return self._marks.plan_suspects() if suspect else self._marks.plan()
 
-    def _claimed_suspect(self, answer: Answer, sent: float) -> None:
+    def _claimed_suspect(self, answer: WorkAnswer, sent: float) -> None:
         for job in answer.jobs:
             if self.executor is not None:
                 self.executor.take_alone(job, sent)
         self._answer_suspect_request(bool(answer.jobs))
 
-    def _take(self, answer: Answer, sent: float) -> None:
+    def _take(self, answer: WorkAnswer, sent: float) -> None:
         if answer.blocked and not self._limited:
             self._should_claim = True  # now it counts the jobs that it holds, and may get some
         self._limited = answer.limited
@@ -418,7 +418,7 @@ class ClaimLoop:
             else:
                 self._release_claimed(answer.jobs)
 
-    def _claimed(self, lanes: list[worker_sql.Lane], answer: Answer, lookback_s: float) -> None:
+    def _claimed(self, lanes: list[worker_sql.Lane], answer: WorkAnswer, lookback_s: float) -> None:
         self._marks.learn(lanes, answer, lookback_s)
         if answer.short:
             self._counts.found_nothing()
@@ -437,7 +437,7 @@ class ClaimLoop:
             run.outcome = Outcome("released", reason="drain")
             self.returned(run)
 
-    def _settled(self, batch: list[Run], settled: list[Settled]) -> None:
+    def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
         # The database sends no notification for a retry or a free permit. So claim again: if the claim takes fewer jobs
         # than it could, its answer says when the next job is due.
         retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)

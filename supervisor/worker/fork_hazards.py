@@ -46,7 +46,7 @@ _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
 _LIBRARIES: Final = re.compile(r"/(site|dist)-packages/|/lib/python3\.\d+/")
 
 
-class Role(Enum):
+class HazardRole(Enum):
     """How a hazard counts when `needs_one_process` decides."""
 
     CLIENT = "client"  # each process needs its own
@@ -59,13 +59,13 @@ class Hazard:
     """One thing that is open. `key` identifies it: ("fd", 7), ("thread", ident) or ("pid", 812)."""
 
     what: str
-    role: Role
+    role: HazardRole
     key: tuple[str, int]
     place: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class BeforeImport:
     """The descriptors, threads, child processes and modules before the import."""
 
     files: dict[int, str]
@@ -74,12 +74,12 @@ class Snapshot:
     modules: frozenset[str] = field(repr=False)
 
     @classmethod
-    def take(cls) -> Snapshot:
+    def take(cls) -> BeforeImport:
         """The state of this process now."""
         return cls(_files(), frozenset(_tasks()), frozenset(_children()), frozenset(sys.modules))
 
 
-def hazards(before: Snapshot) -> list[Hazard]:
+def hazards(before: BeforeImport) -> list[Hazard]:
     """What was opened after *before* and would break in a fork, with its place in the code if that is known."""
     deadline = time.monotonic() + SETTLE_S
     while True:
@@ -94,7 +94,7 @@ def hazards(before: Snapshot) -> list[Hazard]:
 def needs_one_process(found: Iterable[Hazard]) -> bool:
     """Whether the import has started a server and no clients: a second import would find its address in use."""
     roles = {one.role for one in found}
-    return Role.SERVER in roles and Role.CLIENT not in roles
+    return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
 def described(found: Iterable[Hazard]) -> list[str]:
@@ -120,7 +120,7 @@ def _files() -> dict[int, str]:
     return found
 
 
-def _open_files(before: Snapshot) -> Iterator[Hazard]:
+def _open_files(before: BeforeImport) -> Iterator[Hazard]:
     now = _files()
     mapped = _mapped_files()
     helper = getattr(resource_tracker._resource_tracker, "_fd", None)
@@ -133,25 +133,25 @@ def _open_files(before: Snapshot) -> Iterator[Hazard]:
                 yield Hazard(kind[0], kind[1], ("fd", fd))
 
 
-def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, Role] | None:
+def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
     """What a descriptor is, in words, with its role; None if processes can share it."""
     status = os.fstat(fd)
     if stat.S_ISSOCK(status.st_mode):
         return _socket(fd)
     if stat.S_ISFIFO(status.st_mode):
-        return "pipe", Role.PART
+        return "pipe", HazardRole.PART
     if stat.S_ISREG(status.st_mode):
         return _regular(fd, target, mapped)
     if stat.S_ISCHR(status.st_mode):
         known = os.major(status.st_rdev) == _MEMORY_DEVICES or os.major(status.st_rdev) in _TERMINALS
-        return None if known else (f"device {target}", Role.CLIENT)
+        return None if known else (f"device {target}", HazardRole.CLIENT)
     if target.startswith("anon_inode:"):
         name = target.removeprefix("anon_inode:").strip("[]")
-        return ("event loop (epoll)" if name == "eventpoll" else f"{name} descriptor"), Role.PART
+        return ("event loop (epoll)" if name == "eventpoll" else f"{name} descriptor"), HazardRole.PART
     return None  # a directory, a block device: nothing is read from its position
 
 
-def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, Role] | None:
+def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
     """A regular file is a hazard if it is read: all processes that share it also share its position."""
     with open(f"/proc/self/fdinfo/{fd}", encoding="ascii") as file:
         flags = int(re.findall(r"flags:\s*([0-7]+)", file.read())[0], 8)
@@ -163,7 +163,7 @@ def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, Role] |
     head = os.pread(fd, 16, 0)
     # An sqlite database that has no tables yet is an empty file.
     sqlite = head == b"SQLite format 3\0" or (not head and any(target in _databases(one) for one in gc.get_objects()))
-    return f"{'sqlite database' if sqlite else 'file'} {target}", Role.CLIENT
+    return f"{'sqlite database' if sqlite else 'file'} {target}", HazardRole.CLIENT
 
 
 def _mapped_files() -> frozenset[str]:
@@ -171,21 +171,21 @@ def _mapped_files() -> frozenset[str]:
         return frozenset(line.rstrip("\n").split(maxsplit=5)[5] for line in file if "/" in line)
 
 
-def _socket(fd: int) -> tuple[str, Role] | None:
+def _socket(fd: int) -> tuple[str, HazardRole] | None:
     with socket.socket(fileno=os.dup(fd)) as one:
         family, kind = one.family, one.type
         local = _address(one.getsockname)
         peer = _address(one.getpeername)
         if kind != socket.SOCK_DGRAM and one.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
-            return f"server at {local}", Role.SERVER
+            return f"server at {local}", HazardRole.SERVER
     if family == socket.AF_UNIX:
         if kind == socket.SOCK_DGRAM and peer and not local:
             return None  # it has no address for an answer: syslog
-        return (f"unix connection to {peer}", Role.CLIENT) if peer else ("socket pair", Role.PART)
+        return (f"unix connection to {peer}", HazardRole.CLIENT) if peer else ("socket pair", HazardRole.PART)
     if family in (socket.AF_INET, socket.AF_INET6):
         word = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
-        return (f"{word} connection to {peer}" if peer else f"{word} socket"), Role.CLIENT
-    return f"socket ({getattr(family, 'name', family)})", Role.CLIENT
+        return (f"{word} connection to {peer}" if peer else f"{word} socket"), HazardRole.CLIENT
+    return f"socket ({getattr(family, 'name', family)})", HazardRole.CLIENT
 
 
 def _address(ask: Callable[[], Any]) -> str:
@@ -206,10 +206,10 @@ def _tasks() -> list[int]:
     return [int(name) for name in os.listdir("/proc/self/task")]
 
 
-def _threads(before: Snapshot) -> Iterator[Hazard]:
+def _threads(before: BeforeImport) -> Iterator[Hazard]:
     for thread in threading.enumerate():
         if thread.native_id not in before.tasks and thread is not threading.main_thread():
-            yield Hazard(f"thread {thread.name}", Role.PART, ("thread", thread.ident or 0), _function(thread))
+            yield Hazard(f"thread {thread.name}", HazardRole.PART, ("thread", thread.ident or 0), _function(thread))
 
 
 def _function(thread: threading.Thread) -> str:
@@ -220,7 +220,7 @@ def _function(thread: threading.Thread) -> str:
     return f"{code.co_filename}:{code.co_firstlineno} ({code.co_name})"
 
 
-def _native_threads(before: Snapshot) -> list[Hazard]:
+def _native_threads(before: BeforeImport) -> list[Hazard]:
     """Threads that Python does not know. Numeric libraries end theirs before each fork, so fork once and look again."""
     if set(_tasks()) <= before.tasks:
         return []
@@ -235,7 +235,7 @@ def _native_threads(before: Snapshot) -> list[Hazard]:
         with contextlib.suppress(OSError), open(f"/proc/self/task/{task}/comm", encoding="utf-8") as file:
             name = file.read().strip()
             if name != "jemalloc_bg_thd":  # jemalloc starts it again after a fork
-                found.append(Hazard(f"thread {name} of a library", Role.PART, ("thread", task)))
+                found.append(Hazard(f"thread {name} of a library", HazardRole.PART, ("thread", task)))
     return found
 
 
@@ -248,7 +248,7 @@ def _children() -> list[int]:
     return found
 
 
-def _child_processes(before: Snapshot) -> Iterator[Hazard]:
+def _child_processes(before: BeforeImport) -> Iterator[Hazard]:
     helper = getattr(resource_tracker._resource_tracker, "_pid", None)
     for pid in _children():
         if pid in before.children or pid == helper:
@@ -256,13 +256,13 @@ def _child_processes(before: Snapshot) -> Iterator[Hazard]:
         with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             head, _, rest = file.read().rpartition(")")
             if rest.split()[0] not in "ZX":
-                yield Hazard(f"process {pid} ({head.partition('(')[2]})", Role.CLIENT, ("pid", pid))
+                yield Hazard(f"process {pid} ({head.partition('(')[2]})", HazardRole.CLIENT, ("pid", pid))
 
 
 # ---- places in the code
 
 
-def _with_places(found: list[Hazard], before: Snapshot) -> list[Hazard]:
+def _with_places(found: list[Hazard], before: BeforeImport) -> list[Hazard]:
     """*found*, with the name of the module variable that leads to each."""
     wanted = {one.key for one in found if not one.place}
     files = {target: fd for fd, target in _files().items()}
@@ -279,7 +279,7 @@ def _with_places(found: list[Hazard], before: Snapshot) -> list[Hazard]:
     return [Hazard(one.what, one.role, one.key, one.place or places.get(one.key, "")) for one in found]
 
 
-def _globals(before: Snapshot) -> Iterator[tuple[types.ModuleType, str, object]]:
+def _globals(before: BeforeImport) -> Iterator[tuple[types.ModuleType, str, object]]:
     """The variables of the modules that the import has loaded: those of the user's own modules first."""
     fresh = [module for name, module in list(sys.modules.items()) if name not in before.modules]
     modules = [module for module in fresh if getattr(module, "__file__", None)]

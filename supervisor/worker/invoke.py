@@ -39,7 +39,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.run import Run
-from supervisor.worker.services import Offers, RunServices
+from supervisor.worker.services import Offers, WorkerRunServices
 from supervisor.worker.tracing import NO_SPAN, RunSpan
 
 
@@ -74,7 +74,7 @@ class Invoker:
 
     def context(self, run: Run, deadline: float | None) -> Job:
         """The `Job` object of this run. Create it only for handlers that have a parameter for it."""
-        return job_of(run.job, deadline, RunServices(run, self._offers))
+        return job_of(run.job, deadline, WorkerRunServices(run, self._offers))
 
     def tick(self, running: int) -> None:
         """Do the regular work; *running* jobs run."""

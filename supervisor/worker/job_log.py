@@ -21,7 +21,7 @@ jobs. The story of a job is complete in any case, because the database keeps its
 
 from typing import Final
 
-from supervisor.db.queries.worker import Settled
+from supervisor.db.queries.worker import SettledJob
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.worker.run import Run
 
@@ -52,7 +52,7 @@ class JobLog:
         self.each: Final = enabled("debug")
         """Whether every end gets a line, including successes."""
 
-    def stored(self, run: Run, answer: Settled) -> None:
+    def stored(self, run: Run, answer: SettledJob) -> None:
         """Log the end of *run*, which did not succeed. *answer* has the new state of the job."""
         outcome = run.outcome
         if outcome is None:

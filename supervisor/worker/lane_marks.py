@@ -38,7 +38,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from supervisor.db.queries.worker import Answer, Backlog, Lane, Mark, mark_at
+from supervisor.db.queries.worker import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
 
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
@@ -167,12 +167,12 @@ class LaneMarks:
             lanes = self._oldest_first(lanes, now)
         return lanes, [self._marks[lane] for lane in lanes], lookback
 
-    def backlog(self, lanes: Sequence[Lane]) -> Backlog | None:
+    def backlog(self, lanes: Sequence[Lane]) -> UnfinishedLane | None:
         """The first of *lanes* in which the last claim left jobs, unless its mark has moved back since."""
         if self._backlogs and not self.foreign:
             for position, lane in enumerate(lanes):
                 if (left := self._backlogs.get(lane)) is not None:
-                    return Backlog(position, left[1]) if self._marks[lane] >= left[0] else None
+                    return UnfinishedLane(position, left[1]) if self._marks[lane] >= left[0] else None
         return None
 
     def current(self) -> tuple[list[Lane], list[Mark]]:
@@ -208,7 +208,7 @@ class LaneMarks:
         draw = self._rng.random
         return sorted(queues, key=lambda queue: draw() ** (1.0 / self._weights.get(queue, star)), reverse=True)
 
-    def learn(self, lanes: Sequence[Lane], answer: Answer, lookback_s: float) -> None:
+    def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float) -> None:
         """Move the marks by the answer of a claim that read *lanes*."""
         self._short = answer.short
         self._clock_ahead = answer.now - time.monotonic()

@@ -60,7 +60,7 @@ from supervisor.wire.messages import (
     Lanes,
     Message,
     More,
-    Needs,
+    NeedStates,
     Ready,
     Slots,
     Starting,
@@ -421,7 +421,7 @@ class Worker:
                 )
             case Foreign():
                 self._marks.leave_to_others(message.kinds)
-            case Needs():
+            case NeedStates():
                 self._needs.learn(message.known)
             case Slots():
                 self._executor.set_slots(message.count)

@@ -34,7 +34,7 @@ from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker.fork_hazards import Hazard, Snapshot, described, hazards, needs_one_process
+from supervisor.worker.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
 from supervisor.worker.preload_names import (
     LATER_NAME,
     LIBRARIES_VARIABLE,
@@ -89,7 +89,7 @@ def _import_here() -> None:
 def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
-    before, began, size = Snapshot.take(), time.monotonic(), _rss_mb()
+    before, began, size = BeforeImport.take(), time.monotonic(), _rss_mb()
     _import_here()
     took_s, grown_mb = time.monotonic() - began, _rss_mb() - size
     found: list[Hazard] = []

@@ -28,7 +28,7 @@ from typing import Any, Final
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Answer, Settled, Settlement
+from supervisor.db.queries.worker import SettledJob, Settlement, WorkAnswer
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
@@ -64,7 +64,7 @@ class ResultWriter:
         settings: Settings,
         board: Scoreboard,
         counts: RunMetrics,
-        on_settled: Callable[[list[Run], list[Settled]], None],
+        on_settled: Callable[[list[Run], list[SettledJob]], None],
     ) -> None:
         self._link = link
         self._session = session
@@ -219,7 +219,7 @@ class ResultWriter:
                 break
         return self._done[: self._ack_batch]
 
-    def acknowledged(self, runs: list[Run], answer: Answer) -> None:
+    def acknowledged(self, runs: list[Run], answer: WorkAnswer) -> None:
         """Take the database's answer for *runs*, which `gather` returned."""
         self._ack_batch = min(_MOST, self._ack_batch * 2)
         del self._done[: len(runs)]

@@ -10,7 +10,7 @@ from supervisor.model.handler import Handler
 from supervisor.model.job import Lend
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
-from supervisor.worker.steps import Steps, Store
+from supervisor.worker.steps import Store, WorkerSteps
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
 
@@ -36,7 +36,7 @@ class Offers:
     rehearsal: bool = False
 
 
-class RunServices:
+class WorkerRunServices:
     """The services behind the `Job` object of one run."""
 
     __slots__ = ("_offers", "_run", "_steps")
@@ -44,7 +44,7 @@ class RunServices:
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run
         self._offers = offers
-        self._steps: Steps | None = None
+        self._steps: WorkerSteps | None = None
 
     def cancelled(self) -> bool:
         """Whether the run was asked to stop."""
@@ -78,11 +78,11 @@ class RunServices:
         self._run.spent = cost
 
     @property
-    def steps(self) -> Steps:
+    def steps(self) -> WorkerSteps:
         """The steps of this run."""
         if self._run.together is not None:
             raise RuntimeError("a batch handler has no steps: its jobs run together, and could not wait one by one")
         if self._steps is None:
             of = self._offers
-            self._steps = Steps(self._run, of.steps, of.transactions, of.handlers, of.traces)
+            self._steps = WorkerSteps(self._run, of.steps, of.transactions, of.handlers, of.traces)
         return self._steps

@@ -21,7 +21,7 @@ from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import steps as steps_sql
-from supervisor.db.queries.steps import Ended, StepNote, StoredStep, Wait, Waited
+from supervisor.db.queries.steps import GatheredJob, StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.errors import DatabaseUnavailable, LeaseLost
 from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -143,7 +143,7 @@ class StepStore:
         """The steps that the job has begun in this run and in earlier ones."""
         return await self._ask(run, lambda conn: steps_sql.steps_of(conn, self._schema, run.job.id))
 
-    async def wait(self, run: Run, wait: Wait) -> Waited:
+    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         """Let *run* wait, or learn that its wait is over. Raises as `store` does."""
         answer = await self._waited(
             run,
@@ -153,10 +153,10 @@ class StepStore:
             self._ended(run, wait.kind, answer.state)
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> Waited:
+    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
         """Enqueue *jobs* and let *run* wait for them, in one transaction. Raises as `store` does."""
 
-        async def begin(session: int, conn: Any) -> Waited:
+        async def begin(session: int, conn: Any) -> WaitAnswer:
             begun = await steps_sql.steps_of(conn, self._schema, run.job.id)
             if any((step.name, step.number) == (wait.name, wait.number) for step in begun):
                 added = wait  # an earlier try has done it, and its answer was lost
@@ -170,7 +170,7 @@ class StepStore:
 
         return await self._waited(run, lambda session, conn: in_transaction(conn, partial(begin, session)))
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[Ended]:
+    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
         """How the jobs *ids* have ended, in this order."""
         return await self._ask(run, lambda conn: steps_sql.gathered(conn, self._schema, ids))
 
@@ -178,7 +178,7 @@ class StepStore:
         """Await *work* on the worker's event loop, while the calling thread waits."""
         return finish_on(self._loop, work)
 
-    async def _waited(self, run: Run, work: Callable[[int, Any], Awaitable[Waited]]) -> Waited:
+    async def _waited(self, run: Run, work: Callable[[int, Any], Awaitable[WaitAnswer]]) -> WaitAnswer:
         """The answer to a wait of *run*. Raises LeaseLost if the run has lost its job."""
         while True:
             session = self._session()

@@ -23,17 +23,17 @@ from supervisor.worker.transactions import HandlerTransaction, Transactions
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
-    from supervisor.worker.steps import Steps
+    from supervisor.worker.steps import WorkerSteps
 
 
-class StepTransaction(HandlerTransaction):
+class WorkerStepTransaction(HandlerTransaction):
     """See `Job.step_transaction`.
 
     Attributes:
         value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
     """
 
-    def __init__(self, run: Run, transactions: Transactions, steps: Steps, name: str) -> None:
+    def __init__(self, run: Run, transactions: Transactions, steps: WorkerSteps, name: str) -> None:
         super().__init__(run, transactions)
         self._steps = steps
         self._name = name

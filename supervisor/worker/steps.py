@@ -32,8 +32,8 @@ from uuid import UUID, uuid5
 
 from pydantic_core import to_json
 
-from supervisor.adapters.steps import drive, drive_async
-from supervisor.db.queries.steps import Ended, StoredStep, Wait, Waited
+from supervisor.adapters.operation import drive, drive_async
+from supervisor.db.queries.steps import GatheredJob, StoredStep, Wait, WaitAnswer
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.handler import Handler
@@ -53,7 +53,7 @@ from supervisor.model.steps import (
     inside_step,
 )
 from supervisor.runtime.log import get_logger
-from supervisor.worker.step_transaction import StepTransaction
+from supervisor.worker.step_transaction import WorkerStepTransaction
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
@@ -81,15 +81,15 @@ class Store(Protocol):
         """The steps that the job has begun."""
         ...
 
-    async def wait(self, run: Run, wait: Wait) -> Waited:
+    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         """Let *run* wait, or learn that its wait is over."""
         ...
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> Waited:
+    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
         """Enqueue *jobs* and let *run* wait for them."""
         ...
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[Ended]:
+    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
         """How the jobs *ids* have ended, in this order."""
         ...
 
@@ -117,7 +117,7 @@ class _Call(NamedTuple):
 _Operation: TypeAlias = Generator[_Ask | _Call, Any, Any]
 
 
-class Steps:
+class WorkerSteps:
     """The steps of one run.
 
     Args:
@@ -164,9 +164,9 @@ class Steps:
         self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         return self._drive(self._step(name, self.next_number(name), function, args, find, attempts, backoff))
 
-    def transaction(self, name: str) -> StepTransaction:
+    def transaction(self, name: str) -> WorkerStepTransaction:
         """A transaction whose writes commit together with the step."""
-        return StepTransaction(self._run, self._transactions, self, name)
+        return WorkerStepTransaction(self._run, self._transactions, self, name)
 
     def sleep(self, name: str, duration: Seconds) -> Any:
         """Go on after *duration*."""
@@ -283,7 +283,7 @@ class Steps:
         if stored is None or stored.state not in ("done", "failed"):
             place = self.place() if stored is None else stored.place
             wait = Wait(name, number, place, "jobs")
-            ended: list[Ended] = []
+            ended: list[GatheredJob] = []
             if stored is not None or jobs:
                 if stored is None:
                     own = {PARENT_HEADER: str(self._run.job.id)}
@@ -301,7 +301,7 @@ class Steps:
             raise JobsFailed(name, [FailedJob(*one) for one in value["failed"]], value["total"])
         return [self._result(name, kind, result) for kind, result in value]
 
-    def _ended(self, step: StoredStep, jobs: Sequence[NewJob], ended: Sequence[Ended]) -> StoredStep:
+    def _ended(self, step: StoredStep, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> StoredStep:
         """The end of a step that gathers *jobs*: their kinds and results, or which of them have failed."""
         kinds = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
         both = list(zip(ended, kinds, strict=True))

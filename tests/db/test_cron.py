@@ -14,23 +14,23 @@ import pytest
 from psycopg import errors
 
 from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import Fired, Open, Plan
+from supervisor.db.queries.schedules import Fired, NextDue, Open
 from supervisor.errors import InvalidSchedule
-from supervisor.model.cron import Due, Entry, Timetable
+from supervisor.model.cron import CronEntry, Due, Timetable
 from tests.support.database import Database
 
 SECOND = timedelta(seconds=1)
 
 
-def entry(name: str = "k", kind: str = "k", cron: str = "* * * * * *", **other: Any) -> Entry:
+def entry(name: str = "k", kind: str = "k", cron: str = "* * * * * *", **other: Any) -> CronEntry:
     full: dict[str, Any] = {
         "tz": "UTC", "missed": 1, "payload": "{}", "queue": "default", "priority": 0, "max_attempts": 20,
         "max_crashes": 3, "unique_key": None, **other,
     }  # fmt: skip
-    return Entry(name, kind, cron, **full)
+    return CronEntry(name, kind, cron, **full)
 
 
-def declare(db: Database, *entries: Entry, kinds: tuple[str, ...] = ("k",), ttl_s: float = 60.0) -> set[str] | None:
+def declare(db: Database, *entries: CronEntry, kinds: tuple[str, ...] = ("k",), ttl_s: float = 60.0) -> set[str] | None:
     async def send() -> list[str] | None:
         async with await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) as conn:
             return await schedules_sql.declare(conn, db.schema, kinds, entries, ttl_s=ttl_s)
@@ -50,7 +50,7 @@ def look(db: Database) -> dict[str, Open]:
 def plan(db: Database, found: Open, next_at: datetime | None, problem: str | None = None) -> bool:
     async def send() -> bool:
         async with await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) as conn:
-            return await schedules_sql.plan(conn, db.schema, [Plan(found, next_at, problem)]) == 1
+            return await schedules_sql.plan(conn, db.schema, [NextDue(found, next_at, problem)]) == 1
 
     return asyncio.run(send())
 

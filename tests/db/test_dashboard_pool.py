@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.adapters.psycopg import Sync
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.connections import dashboard_pool
 from supervisor.db.connections.dashboard_pool import Conn, DashboardPool
 from supervisor.db.queries import dashboard as dashboard_sql
@@ -29,7 +29,7 @@ MINE = "pg-supervisor dashboard"
 
 
 def retry(conn: Conn, schema: str, ids: list[int]) -> tuple[list[int], list[int]]:
-    return Sync(conn).run(job_commands.retry(schema, ids))
+    return PsycopgAdapter(conn).run(job_commands.retry(schema, ids))
 
 
 @asynccontextmanager

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import health as health_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.gates import Gate
 from supervisor.db.queries.steps import Wait

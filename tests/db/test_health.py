@@ -6,8 +6,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.queries import health as health_sql
-from supervisor.db.queries.health import HolderKind, TableHealth
+from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries.database_health import HolderKind, TableHealth
 from supervisor.db.statements import statement
 from tests.support.database import Database
 from tests.support.servers import Server

@@ -13,7 +13,7 @@ from supervisor.db.connections.link import Link
 from supervisor.parent.health import HealthState
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.maintenance.reindex import Reindexer
-from supervisor.parent.maintenance.reindex_turn import Limits
+from supervisor.parent.maintenance.reindex_turn import RebuildLimits
 from supervisor.parent.periodic import Periodic
 from supervisor.settings import Settings
 from tests.support.bloat import SESSION, bloat, left, remembered, sizes, under_way, vacuum
@@ -28,9 +28,9 @@ from tests.support.waiting import wait_until_async
 pytestmark = pytest.mark.pg("15", "18") if FULL else pytest.mark.pg("18")
 
 # Nothing old is waited for long.
-HASTY: Final = Limits(old_s=0.0, patience_s=0.2, step_s=0.05, lock_s=0.5)
+HASTY: Final = RebuildLimits(old_s=0.0, patience_s=0.2, step_s=0.05, lock_s=0.5)
 # Whatever there is counts as young: the rebuild begins and meets it.
-BLIND: Final = Limits(old_s=3600, patience_s=0.2, step_s=0.05, lock_s=0.5)
+BLIND: Final = RebuildLimits(old_s=3600, patience_s=0.2, step_s=0.05, lock_s=0.5)
 HELD: Final = {
     "a snapshot": ["set transaction isolation level repeatable read", "select count(*) from effects"],
     "a reader": ["select id from supervisor.job limit 1"],
@@ -40,7 +40,7 @@ HELD: Final = {
 
 @asynccontextmanager
 async def rebuilding(
-    db: Database, address: str | None = None, *, limits: Limits = HASTY, **flags: Any
+    db: Database, address: str | None = None, *, limits: RebuildLimits = HASTY, **flags: Any
 ) -> AsyncIterator[Reindexer]:
     """A supervisor's rebuilder, which looks when it is told to."""
     address = address or db.conninfo
@@ -174,7 +174,7 @@ async def test_what_it_meets_ends_it_soon_and_what_it_leaves_is_dropped_first(db
 async def test_one_in_the_cluster_at_a_time(db: Database) -> None:
     bloat(db)
     holder = hold(db, "a writer")
-    slow = Limits(old_s=3600, step_s=0.05, lock_s=30)
+    slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     async with rebuilding(db, limits=slow) as one, rebuilding(db) as other:
         looking = asyncio.create_task(one.look())
         await wait_until_async(lambda: under_way(db))
@@ -190,7 +190,7 @@ async def test_it_gives_way_to_whoever_needs_the_table(db: Database) -> None:
     """A vacuum by hand, a migration: the one would wait as long as it works, the other and all claims behind it too."""
     bloat(db)
     holder = hold(db, "a writer")
-    slow = Limits(old_s=3600, step_s=0.05, lock_s=30)
+    slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     async with rebuilding(db, limits=slow) as one:
         with capture_logs() as log:
             looking = asyncio.create_task(one.look())
@@ -206,7 +206,7 @@ async def test_it_gives_way_to_whoever_needs_the_table(db: Database) -> None:
 async def test_a_stop_hangs_up_on_it(db: Database) -> None:
     bloat(db)
     holder = hold(db, "a writer")
-    slow = Limits(old_s=3600, step_s=0.05, lock_s=30)
+    slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     async with rebuilding(db, limits=slow, watch_every_s=0.02) as one:
         running = asyncio.create_task(one.run())
         await wait_until_async(lambda: under_way(db))

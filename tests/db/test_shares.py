@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.db.queries.worker import Answer, Lane, Mark
+from supervisor.db.queries.worker import Lane, Mark, WorkAnswer
 from supervisor.settings import parse_queues
 from supervisor.worker.lane_marks import AGEING_EVERY, LaneMarks
 from tests.db.test_plans import buffers
@@ -57,10 +57,10 @@ class Worker:
         return claim.jobs
 
 
-def _answer(claim: Claim, lanes: list[Lane]) -> Answer:
+def _answer(claim: Claim, lanes: list[Lane]) -> WorkAnswer:
     by_position = {lanes.index(lane): mark for lane, mark in claim.marks.items()}
     unread = frozenset(lanes.index(lane) for lane in claim.unread)
-    return Answer([], by_position, claim.acked, claim.lost, claim.short, claim.next_s, claim.now, unread)
+    return WorkAnswer([], by_position, claim.acked, claim.lost, claim.short, claim.next_s, claim.now, unread)
 
 
 def test_under_full_backlog_queues_are_claimed_from_in_the_shares_of_their_weights(db: Database) -> None:

@@ -1,7 +1,7 @@
 """What a supervisor that stops gives back: jobs of its own ended sessions, at a price that no backlog raises."""
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.parent import Ended, sweep_ended
+from supervisor.db.queries.parent import SweptSessions, sweep_ended
 from supervisor.db.queries.worker import Lane, Mark
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
@@ -11,7 +11,7 @@ PARENT = 1  # of every Holder
 REACH = 5000
 
 
-async def swept(db: Database, parent: int = PARENT) -> Ended:
+async def swept(db: Database, parent: int = PARENT) -> SweptSessions:
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=5)
     try:
         return await link.call(lambda conn: sweep_ended(conn, db.schema, LANES, parent=parent, reach=REACH, since=None))

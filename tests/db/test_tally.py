@@ -168,7 +168,7 @@ async def test_times_add_up_in_each_period_and_nothing_new_sends_nothing(db: Dat
         await one.write()
     conn = db.connect()
     for period_s in run_stats.PERIODS_S:
-        periods, queues = run_stats.sums(conn, db.schema, run_stats.Selection(period_s, first, 2, "queue"))
+        periods, queues = run_stats.sums(conn, db.schema, run_stats.StatsSelection(period_s, first, 2, "queue"))
         assert [sum(stats.run.buckets.values()) for stats in periods] == ([19, 1] if period_s == 60 else [20, 0])
         run = queues["q"].run
         assert (run.mean_s, run.within_s(95), run.within_s(99)) == (100, 0.1, inf)

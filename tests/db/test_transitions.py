@@ -19,7 +19,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from supervisor.testing.transitions import SETTLE_EVENTS, TRANSITIONS, Event, Status, apply
+from supervisor.testing.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
 from tests.support.database import Database
 from tests.support.queue import (
     DEFAULT,
@@ -42,10 +42,10 @@ from tests.support.sizes import FULL
 MOVES = sorted(TRANSITIONS, key=lambda move: (move[0].value, move[1].value))
 #: Events that the database makes out of another when the counts say so.
 REPORTED_AS = {
-    Event.EXHAUSTED: "failed",
-    Event.CRASHED_OUT: "crashed",
-    Event.SUSPECT_OUT: "suspect",
-    Event.UNKNOWN_OUT: "unknown",
+    JobEvent.EXHAUSTED: "failed",
+    JobEvent.CRASHED_OUT: "crashed",
+    JobEvent.SUSPECT_OUT: "suspect",
+    JobEvent.UNKNOWN_OUT: "unknown",
 }
 
 
@@ -63,20 +63,20 @@ def suspect(db: Database, job_id: int) -> bool:
     return bool(db.value("select priority > 500 from supervisor.job where id = %s", [job_id]))
 
 
-def make(db: Database, status: Status, event: Event) -> tuple[int, Holder, Held | None]:
+def make(db: Database, status: Status, event: JobEvent) -> tuple[int, Holder, Held | None]:
     """A job in *status*, with counts from which *event* is the next to happen, and its holder."""
     holder = Holder(db)
-    [job_id] = enqueue(db.connect(), max_attempts=5, max_crashes=0 if event is Event.SUSPECT_OUT else 4)
-    crashes = 3 if event in (Event.CRASHED_OUT, Event.REAPED_OUT, Event.REAPED_SUSPECT) else 1
-    attempts = 4 if event is Event.EXHAUSTED else 2
+    [job_id] = enqueue(db.connect(), max_attempts=5, max_crashes=0 if event is JobEvent.SUSPECT_OUT else 4)
+    crashes = 3 if event in (JobEvent.CRASHED_OUT, JobEvent.REAPED_OUT, JobEvent.REAPED_SUSPECT) else 1
+    attempts = 4 if event is JobEvent.EXHAUSTED else 2
     db.execute(
         "update supervisor.job set attempts = %s, crashes = %s, priority = case when %s then 1000 else 0 end,"
         " unknown_since = %s where id = %s",
         [
             attempts,
             crashes,
-            event not in (Event.SUSPECT, Event.SUSPECT_OUT, Event.REAPED_SUSPECT),
-            "2020-01-01+00" if event is Event.UNKNOWN_OUT else None,
+            event not in (JobEvent.SUSPECT, JobEvent.SUSPECT_OUT, JobEvent.REAPED_SUSPECT),
+            "2020-01-01+00" if event is JobEvent.UNKNOWN_OUT else None,
             job_id,
         ],
     )
@@ -91,29 +91,29 @@ def make(db: Database, status: Status, event: Event) -> tuple[int, Holder, Held 
     return job_id, holder, held
 
 
-def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: Event) -> None:
+def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: JobEvent) -> None:
     """Make *event* happen, by the function through which it does."""
-    if event is Event.CLAIM:
+    if event is JobEvent.CLAIM:
         assert holder.claim().ids == [job_id]
-    elif event is Event.DONE:
+    elif event is JobEvent.DONE:
         assert held is not None
         assert holder.ack(held).acked == 1
-    elif event in (Event.REAPED, Event.REAPED_SUSPECT, Event.REAPED_OUT):
+    elif event in (JobEvent.REAPED, JobEvent.REAPED_SUSPECT, JobEvent.REAPED_OUT):
         expire(db, holder.session)
         assert reap(holder.conn) == {holder.session}
         assert set(sweep_all(holder.conn)) == {job_id}
-    elif event is Event.CANCEL:
+    elif event is JobEvent.CANCEL:
         db.rows("select supervisor.cancel_job(array[%s])", [job_id])
         if held is not None:
             holder.settle(held, "failed")
-    elif event is Event.EXPIRED and held is None:
+    elif event is JobEvent.EXPIRED and held is None:
         db.execute("update supervisor.job set start_by = now() - interval '1 second' where id = %s", [job_id])
         assert db.value("select supervisor.expire_jobs(%s)", [[job_id, job_id]]) == [["default", "k"]]
-    elif event is Event.RETRY:
+    elif event is JobEvent.RETRY:
         assert db.rows("select supervisor.retry_job(array[%s])", [job_id]) == [(job_id,)]
     else:
         assert held is not None
-        if event is Event.WAITING:
+        if event is JobEvent.WAITING:
             db.execute(
                 "insert into supervisor.step (job_id, name, number, place, kind, state, until) "
                 "values (%s, 'pause', 1, 1, 'sleep', 'waiting', now() + interval '1 day')",
@@ -124,7 +124,7 @@ def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: E
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize(("status", "event"), MOVES, ids=[f"{status}-{event}" for status, event in MOVES])
-def test_the_database_makes_the_move_that_the_table_says(db: Database, status: Status, event: Event) -> None:
+def test_the_database_makes_the_move_that_the_table_says(db: Database, status: Status, event: JobEvent) -> None:
     job_id, holder, held = make(db, status, event)
     _, attempts, crashes = facts(db, job_id)
     was_suspect = suspect(db, job_id)
@@ -150,7 +150,7 @@ def test_the_database_makes_the_move_that_the_table_says(db: Database, status: S
         elif not move.reset:
             assert moved_by == 0
     # The fencing token only grows, and only a claim raises it.
-    assert stored(db, job_id)["claims"] == token + (event is Event.CLAIM)
+    assert stored(db, job_id)["claims"] == token + (event is JobEvent.CLAIM)
 
 
 def test_the_table_knows_every_event_that_a_run_may_report() -> None:
@@ -158,19 +158,19 @@ def test_the_table_knows_every_event_that_a_run_may_report() -> None:
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
-def test_a_run_that_was_cancelled_never_goes_back_to_the_queue(db: Database, event: Event) -> None:
+def test_a_run_that_was_cancelled_never_goes_back_to_the_queue(db: Database, event: JobEvent) -> None:
     """An operator's cancel holds whatever the run reports; a run that succeeded is done."""
     job_id, holder, held = make(db, Status.RUNNING, event)
     assert held is not None
     assert db.rows("select what from supervisor.cancel_job(array[%s])", [job_id]) == [("asked",)]
     assert db.rows("select what from supervisor.cancel_job(array[%s])", [job_id]) == [("asked",)]
     assert set(holder.settle(held, event.value)) == {job_id}
-    assert stored(db, job_id)["status"] == ("done" if event is Event.DONE else "cancelled")
+    assert stored(db, job_id)["status"] == ("done" if event is JobEvent.DONE else "cancelled")
 
 
 @pytest.mark.parametrize("ending", ["ended", "reaped"])
 def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Database, ending: str) -> None:
-    job_id, holder, _ = make(db, Status.RUNNING, Event.CANCEL)
+    job_id, holder, _ = make(db, Status.RUNNING, JobEvent.CANCEL)
     db.rows("select supervisor.cancel_job(array[%s])", [job_id])
     if ending == "ended":
         close_session(holder.conn, holder.session)
@@ -182,7 +182,7 @@ def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Datab
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
-def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: Event) -> None:
+def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: JobEvent) -> None:
     """A result counts once: neither an earlier run of the job nor another worker may write it (B14)."""
     job_id, holder, held = make(db, Status.RUNNING, event)
     assert held is not None
@@ -229,13 +229,13 @@ class Model:
     max_crashes: int = 2
     old: list[Held] = field(default_factory=list)
 
-    def after(self, event: Event) -> "Model":
+    def after(self, event: JobEvent) -> "Model":
         """The job after *event*, by the table; counts decide between an event and its last time."""
-        if event is Event.FAILED and self.attempts >= self.max_attempts:
-            event = Event.EXHAUSTED
-        if event in (Event.CRASHED, Event.REAPED) and self.crashes + 1 >= self.max_crashes:
-            lost = Event.REAPED_OUT if self.suspect else Event.REAPED_SUSPECT
-            event = Event.CRASHED_OUT if event is Event.CRASHED else lost
+        if event is JobEvent.FAILED and self.attempts >= self.max_attempts:
+            event = JobEvent.EXHAUSTED
+        if event in (JobEvent.CRASHED, JobEvent.REAPED) and self.crashes + 1 >= self.max_crashes:
+            lost = JobEvent.REAPED_OUT if self.suspect else JobEvent.REAPED_SUSPECT
+            event = JobEvent.CRASHED_OUT if event is JobEvent.CRASHED else lost
         move = apply(self.status, event)
         to = move.to
         if self.cancel and to in (Status.QUEUED, Status.DEAD) and self.status is Status.RUNNING:
@@ -253,7 +253,7 @@ class Model:
 
 
 JOBS, WORKERS = 4, 2
-REPORTS = [event for event in SETTLE_EVENTS if event is not Event.DONE]
+REPORTS = [event for event in SETTLE_EVENTS if event is not JobEvent.DONE]
 
 
 class Life(RuleBasedStateMachine):
@@ -304,7 +304,7 @@ class Life(RuleBasedStateMachine):
         claim = holder.claim(limit)
         assert len(claim.jobs) == min(limit, len(queued))
         for held in claim.jobs:
-            model = self.jobs[held.id].after(Event.CLAIM)
+            model = self.jobs[held.id].after(JobEvent.CLAIM)
             self.jobs[held.id] = replace(model, token=model.token + 1, holder=holder.session)
             assert held.token == model.token + 1
             if held.id in self.held:
@@ -312,7 +312,7 @@ class Life(RuleBasedStateMachine):
             self.held[held.id] = held
 
     @rule(worker=st.integers(0, WORKERS - 1), event=st.sampled_from(REPORTS), twice=st.booleans(), data=st.data())
-    def report(self, worker: int, event: Event, twice: bool, data: st.DataObject) -> None:
+    def report(self, worker: int, event: JobEvent, twice: bool, data: st.DataObject) -> None:
         running = self._busy(worker)
         if not running:
             return
@@ -335,13 +335,13 @@ class Life(RuleBasedStateMachine):
         else:
             assert holder.ack(*held).acked == len(running)
         for job in running:
-            self.jobs[job] = self.jobs[job].after(Event.DONE)
+            self.jobs[job] = self.jobs[job].after(JobEvent.DONE)
         if twice:
             again = holder.ack(*held)
             assert (again.acked, sorted(again.lost)) == (0, sorted(running))
 
     @rule(event=st.sampled_from(sorted(SETTLE_EVENTS)), data=st.data())
-    def zombie(self, event: Event, data: st.DataObject) -> None:
+    def zombie(self, event: JobEvent, data: st.DataObject) -> None:
         """An earlier run, or a run under another's session, reports: nothing may change (see `agrees`)."""
         old = [held for model in self.jobs.values() for held in model.old]
         stale = old + [
@@ -361,7 +361,7 @@ class Life(RuleBasedStateMachine):
         what = self.db.rows("select what from supervisor.cancel_job(array[%s])", [job])
         if model.status is Status.QUEUED:
             assert what == [("cancelled",)]
-            self.jobs[job] = model.after(Event.CANCEL)
+            self.jobs[job] = model.after(JobEvent.CANCEL)
         elif model.status is Status.RUNNING:
             assert what == [("asked",)]
             self.jobs[job] = replace(model, cancel=True)
@@ -375,7 +375,7 @@ class Life(RuleBasedStateMachine):
         back = self.db.rows("select supervisor.retry_job(array[%s])", [job])
         if model.status in (Status.DEAD, Status.CANCELLED):
             assert back == [(job,)]
-            self.jobs[job] = model.after(Event.RETRY)
+            self.jobs[job] = model.after(JobEvent.RETRY)
         else:
             assert back == []
 
@@ -394,7 +394,7 @@ class Life(RuleBasedStateMachine):
         swept = sweep_all(self.conn)
         assert set(swept) == set(lost)
         for job in lost:
-            self.jobs[job] = self.jobs[job].after(Event.RELEASED if way == "ended" else Event.REAPED)
+            self.jobs[job] = self.jobs[job].after(JobEvent.RELEASED if way == "ended" else JobEvent.REAPED)
             assert swept[job][1] == self.jobs[job].status.value
         holder.conn.close()
         self.workers[worker] = Holder(self.db)

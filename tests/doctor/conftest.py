@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.doctor import asking
-from supervisor.doctor import Finding, Level, Limits, Report, examine
+from supervisor.doctor import Finding, Level, Report, Thresholds, examine
 from supervisor.doctor.report import commands
 from supervisor.settings import Settings
 from tests.support import warm
@@ -67,7 +67,7 @@ class Patient:
     def ask(
         self,
         *,
-        limits: Limits | None = None,
+        limits: Thresholds | None = None,
         kinds: frozenset[str] | None = None,
         purpose: str = "worker",
         listen: bool = False,

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from supervisor.db.queries.steps import Wait
-from supervisor.doctor import Level, Limits
+from supervisor.doctor import Level, Thresholds
 from supervisor.doctor.report import commands
 from tests.doctor.conftest import Patient, matching
 from tests.support.gates import at_gate, gated, let_in, look
@@ -15,7 +15,7 @@ from tests.support.queue import Holder
 from tests.support.service import Service
 
 WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
-SOON = Limits(late_s=0.0, paused_s=0.0)
+SOON = Thresholds(late_s=0.0, paused_s=0.0)
 
 
 def test_a_queue_that_somebody_has_paused_and_forgotten(patient: Patient) -> None:

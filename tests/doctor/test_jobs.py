@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 import supervisor
-from supervisor.doctor import Level, Limits
+from supervisor.doctor import Level, Thresholds
 from supervisor.doctor.report import commands
 from supervisor.runtime import sealing
 from tests.doctor.conftest import Patient, matching
@@ -15,7 +15,7 @@ from tests.support.service import Service
 
 WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 Start = Callable[..., Service]
-SOON = Limits(late_s=1.0, waited_s=0.0)
+SOON = Thresholds(late_s=1.0, waited_s=0.0)
 
 
 def test_jobs_are_due_and_nobody_runs_them(patient: Patient, service: Start) -> None:

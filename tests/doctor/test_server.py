@@ -6,7 +6,7 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
-from supervisor.doctor import Level, Limits
+from supervisor.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient, matching
 from tests.support.database import Database
 from tests.support.pgbouncer import PgBouncer
@@ -119,7 +119,7 @@ def test_connections_that_others_use(patient: Patient) -> None:
 
 def test_a_listener_that_does_not_read(patient: Patient) -> None:
     """A session that listens and sits in a transaction keeps every notification of the server."""
-    limits = Limits(notices=0.0002)
+    limits = Thresholds(notices=0.0002)
     deaf = patient.db.connect(autocommit=False)
     deaf.execute("listen supervisor")
     deaf.commit()
@@ -135,7 +135,7 @@ def test_a_replication_slot_that_nobody_reads(patient: Patient) -> None:
     server.execute("select pg_create_physical_replication_slot('left_behind', true)")
     try:
         patient.db.execute("create table filler as select repeat('x', 100) from generate_series(1, 30000)")
-        limits = Limits(slot_bytes=1_000_000)
+        limits = Thresholds(slot_bytes=1_000_000)
         patient.is_cured_of("slots", WARNING, "left_behind (physical) is not in use and keeps", limits=limits)
     finally:
         server.execute("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
@@ -167,7 +167,7 @@ def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> 
 
 def test_who_may_not_see_others_sessions_is_told_so(db: Database, patient: Patient) -> None:
     """And once it may, it sees who holds vacuum back."""
-    limits = Limits(long_s=0.0)
+    limits = Thresholds(long_s=0.0)
     with psycopg.connect(db.server.superuser_conninfo(db.name, application_name="backup")) as other:
         other.execute("create table held (n int)")
         patient.sees_nothing("horizon", WARNING, "backup", limits=limits)

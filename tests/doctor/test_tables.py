@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from supervisor.db.schema.migrate import known_version
-from supervisor.doctor import CHECKS, Level, Limits
+from supervisor.doctor import CHECKS, Level, Thresholds
 from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import commands
 from tests.doctor.conftest import Patient, matching
@@ -184,7 +184,7 @@ def test_an_index_in_the_way_of_every_claim(patient: Patient, index: str) -> Non
 
 
 def test_a_bloated_index(patient: Patient) -> None:
-    db, limits = patient.db, Limits(bloat_bytes=200_000)
+    db, limits = patient.db, Thresholds(bloat_bytes=200_000)
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     db.execute(
         "insert into supervisor.job (kind, unique_key) select 'k', md5(i::text) from generate_series(1, 20000) i"
@@ -199,7 +199,7 @@ def test_a_bloated_index(patient: Patient) -> None:
 
 
 def test_dead_rows_that_nobody_removes(patient: Patient) -> None:
-    db, limits = patient.db, Limits(dead_rows=1000, vacuum_s=3600)
+    db, limits = patient.db, Thresholds(dead_rows=1000, vacuum_s=3600)
     db.execute("alter table supervisor.dead_letter set (autovacuum_enabled = off)")
     db.execute(
         "insert into supervisor.dead_letter (id, status, reason, finished_at, run_at, created_at, claims, attempts,"
@@ -238,7 +238,7 @@ def test_autovacuum_that_is_switched_off(patient: Patient) -> None:
 
 @pytest.mark.pg("15", "18")
 def test_a_transaction_that_is_open_for_long(patient: Patient) -> None:
-    limits = Limits(long_s=0.3, very_long_s=3600)
+    limits = Thresholds(long_s=0.3, very_long_s=3600)
     idle = patient.db.connect(autocommit=False, application_name="report \x1b[31m[bold]x")
     idle.execute("create table held (n int)")
     pid = idle.info.backend_pid
@@ -251,14 +251,14 @@ def test_a_transaction_that_is_open_for_long(patient: Patient) -> None:
     assert "\x1b" not in finding.what
     idle = patient.db.connect(autocommit=False)
     idle.execute("create table held (n int)")
-    patient.is_cured_of("horizon", PROBLEM, f"pid {idle.info.backend_pid}", limits=Limits(long_s=0, very_long_s=0))
+    patient.is_cured_of("horizon", PROBLEM, f"pid {idle.info.backend_pid}", limits=Thresholds(long_s=0, very_long_s=0))
 
 
 def test_a_prepared_transaction_that_was_forgotten(patient: Patient) -> None:
     conn = patient.db.connect(autocommit=False)
     conn.execute("create table held (n int)")
     conn.execute("prepare transaction 'it''s \"forgotten\"'")
-    limits = Limits(long_s=0.0, very_long_s=3600)
+    limits = Thresholds(long_s=0.0, very_long_s=3600)
     try:
         finding = patient.finds("horizon", WARNING, "prepared transaction it's", limits=limits)
         patient.db.execute(next(iter(commands(finding.remedy))))
@@ -338,7 +338,7 @@ def test_a_server_that_is_lost_ends_the_questions_and_not_the_report(patient: Pa
             return None
 
         proxy.lose(lose)
-        report = Patient(patient.db, proxy.conninfo).ask(limits=Limits(check_s=1.0))
+        report = Patient(patient.db, proxy.conninfo).ask(limits=Thresholds(check_s=1.0))
     assert matching(report, "database", PROBLEM, words), report.findings
     assert matching(report, "indexes", OK)
     names = [check.name for check in CHECKS]

@@ -12,7 +12,7 @@ from typing import Final
 import psycopg
 import pytest
 
-from supervisor.demo.figures import Report
+from supervisor.demo.figures import DemoReport
 from supervisor.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database
@@ -138,7 +138,7 @@ def test_two_demos_do_not_meet(db: Database, demo: Start) -> None:
 
 
 def test_one_wrong_figure_is_a_wrong_report() -> None:
-    right, wrong = Report(), Report()
+    right, wrong = DemoReport(), DemoReport()
     for report in (right, wrong):
         report.equal(2, "done", "jobs done", 496, 496)
         report.within(4, "back", "back", 0.5, least=0.4, most=1.0)

@@ -12,7 +12,7 @@ from supervisor import NewEvent, publish, publish_many
 from supervisor.db.queries import debezium as debezium_sql
 from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.debezium import SwitchRefused
-from supervisor.doctor import Level, Limits
+from supervisor.doctor import Level, Thresholds
 from supervisor.outbox.debezium import HEADERS, NAME, PACKED, default_name, unpacked
 from supervisor.outbox.driver import split_headers
 from supervisor.outbox.event import Event
@@ -242,7 +242,9 @@ def test_the_doctor_names_why_a_connected_connector_does_not_deliver(db: Databas
         assert (outbox_sql.state(db.connect(), db.schema).oldest_s or 0) >= 3600  # what the alert on lag reads
         db.execute("update supervisor.outbox_connector set beat_at = confirmed_at")
         patient.finds("debezium", Level.PROBLEM, "has sent no heartbeat for")
-        assert "heartbeats" in patient.finds("slots", Level.WARNING, "is in use", limits=Limits(slot_bytes=1)).remedy
+        assert (
+            "heartbeats" in patient.finds("slots", Level.WARNING, "is in use", limits=Thresholds(slot_bytes=1)).remedy
+        )
         reader.close()
 
 

@@ -16,7 +16,7 @@ from supervisor.errors import InvalidEvent
 from supervisor.model.new_event import RESERVED_RULE
 from supervisor.outbox.brokers import nats_subscriber
 from supervisor.outbox.brokers.nats import NatsPublisher
-from supervisor.outbox.brokers.nats_connection import Connection
+from supervisor.outbox.brokers.nats_connection import NatsConnection
 from supervisor.outbox.brokers.nats_subscriber import NatsSubscriber
 from supervisor.outbox.driver import Address, Delivery
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
@@ -241,7 +241,7 @@ async def test_several_may_ask_the_server_the_same_at_one_time(nats: Nats, name:
     """All but one of the answers were once lost in a KeyError, and an event of each was charged with it."""
     async with connected(nats.url) as client:
         await client.jetstream().add_stream(name=name, subjects=[name])
-    connection = Connection(Address.parse(nats.url, "URL"))
+    connection = NatsConnection(Address.parse(nats.url, "URL"))
     await connection.connect()
     try:
         assert await asyncio.gather(*(connection.streams(name) for _ in range(5))) == [[name]] * 5

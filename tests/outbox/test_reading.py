@@ -9,7 +9,7 @@ import pytest
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.db.queries import relay as relay_sql
-from supervisor.db.queries.relay import Lead, Row, Snapshot
+from supervisor.db.queries.relay import Lead, Row, TransactionSnapshot
 from tests.support.database import Database
 from tests.support.sizes import FULL
 
@@ -27,8 +27,8 @@ async def lead(conn: Conn, relay: int = 1, lease_s: float = 60.0) -> dict[int, L
 
 
 async def look(
-    conn: Conn, positions: dict[int, int], since: Snapshot | None = None, limit: int = 10_000
-) -> tuple[Snapshot, list[Row]]:
+    conn: Conn, positions: dict[int, int], since: TransactionSnapshot | None = None, limit: int = 10_000
+) -> tuple[TransactionSnapshot, list[Row]]:
     """One look, and positions moved by what it found."""
     snapshot, rows = await relay_sql.read_outbox(
         conn, SCHEMA, positions=list(positions.items()), each=limit, limit=limit, since=since, most_late=1000
@@ -119,7 +119,7 @@ def array(values: Iterable[int]) -> str:
     return f"'{{{','.join(map(str, values))}}}'"
 
 
-def cost_of_look(db: Database, positions: dict[int, int], since: Snapshot) -> int:
+def cost_of_look(db: Database, positions: dict[int, int], since: TransactionSnapshot) -> int:
     return pages(
         db,
         f"select * from supervisor.read_outbox({array(positions)}, {array(positions.values())}, 500, 500,"
@@ -152,9 +152,9 @@ async def test_a_look_costs_the_same_under_an_old_snapshot(db: Database, statist
     async with await db.aconnect() as reader:
         led = await lead(reader)
         positions = everywhere()
-        seen: Snapshot | None = None
+        seen: TransactionSnapshot | None = None
 
-        async def drain() -> Snapshot:
+        async def drain() -> TransactionSnapshot:
             snapshot, rows = await look(reader, positions, seen)
             events = [(row.part, led[row.part].token, row.id) for row in rows]
             await relay_sql.confirm_events(reader, SCHEMA, relay=1, events=events, keep=False, keep_payload=False)

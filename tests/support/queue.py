@@ -18,11 +18,11 @@ import psycopg
 from supervisor.db.queries.steps import Wait, waiting
 from supervisor.db.queries.worker import (
     EPOCH,
-    Answer,
-    Backlog,
     ClaimedJob,
     Lane,
     Mark,
+    UnfinishedLane,
+    WorkAnswer,
     numbers,
     quoted,
     row_places,
@@ -74,7 +74,7 @@ class Claim:
     def ids(self) -> list[int]:
         return [job.id for job in self.jobs]
 
-    def answer(self, lanes: Sequence[Lane]) -> Answer:
+    def answer(self, lanes: Sequence[Lane]) -> WorkAnswer:
         """The same as a worker has it, which asked for *lanes*."""
         jobs = [
             ClaimedJob(
@@ -84,7 +84,7 @@ class Claim:
             for job in self.jobs
         ]  # fmt: skip
         marks = {lanes.index(lane): mark for lane, mark in self.marks.items()}
-        return Answer(jobs, marks, self.acked, self.lost, self.short, self.next_s, self.now)
+        return WorkAnswer(jobs, marks, self.acked, self.lost, self.short, self.next_s, self.now)
 
 
 def new_session_id() -> int:
@@ -104,7 +104,7 @@ def work(
     slots: int | None = None,
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = (),
-    backlog: Backlog | None = None,
+    backlog: UnfinishedLane | None = None,
     schema: str = "supervisor",
 ) -> Claim:
     """Send work() as a worker does; *hands*: for queues with a limit, else for all."""

@@ -21,9 +21,9 @@ from supervisor.wire.messages import (
     Drain,
     Drained,
     Hungry,
-    Lane,
+    LaneName,
     Lanes,
-    Mark,
+    LaneStart,
     Message,
     More,
     Ready,
@@ -81,7 +81,13 @@ class Ends:
 def test_messages_arrive_in_order_both_ways(run: Run) -> None:
     async def main() -> None:
         ends = Ends()
-        sent: list[Message] = [Lanes((Mark("a", 0, 1, 2),)), CancelJob(1, 2), CancelJob(2, 2), Drain(5.0, "x"), Stop()]
+        sent: list[Message] = [
+            Lanes((LaneStart("a", 0, 1, 2),)),
+            CancelJob(1, 2),
+            CancelJob(2, 2),
+            Drain(5.0, "x"),
+            Stop(),
+        ]
         for message in sent:
             assert ends.parent.send(message)
         answers: list[Message] = [Ready(1, 2, ("a",), 3), Hungry(None, False), More(), Drained(1, 2, 3)]
@@ -143,7 +149,7 @@ def test_control_goes_before_lanes_and_lanes_before_the_wake(run: Run) -> None:
         ends = Ends(listen=False)
         fill(ends)
         ends.parent.send(Wake("a"))
-        ends.parent.send(Lanes((Mark("a", 0, 1, 2),)))
+        ends.parent.send(Lanes((LaneStart("a", 0, 1, 2),)))
         ends.parent.send(Drain(1.0, "x"))
         ends.parent.send(Stop())
         ends.worker_socket.setblocking(False)
@@ -197,8 +203,8 @@ def test_lanes_keep_their_last_word_and_come_in_pieces(run: Run) -> None:
         ends = Ends(listen=False)
         fill(ends)
         for turn in range(3):
-            ends.parent.send(Lanes(tuple(Mark(f"q{n}", 0, turn, n) for n in range(1_000))))
-        ends.parent.send(Lanes(remove=(Lane("q7", 0),)))
+            ends.parent.send(Lanes(tuple(LaneStart(f"q{n}", 0, turn, n) for n in range(1_000))))
+        ends.parent.send(Lanes(remove=(LaneName("q7", 0),)))
         ends.listen()
         await ends.heard_all(lambda: not ends.parent.backlog)
         heard = [message for message in ends.heard if isinstance(message, Lanes)]
@@ -206,7 +212,7 @@ def test_lanes_keep_their_last_word_and_come_in_pieces(run: Run) -> None:
         heard = [message for message in ends.heard if isinstance(message, Lanes)]
         assert len(heard) == 5
         assert {mark.at_us for message in heard for mark in message.lanes} == {2}
-        assert [lane for message in heard for lane in message.remove] == [Lane("q7", 0)]
+        assert [lane for message in heard for lane in message.remove] == [LaneName("q7", 0)]
         ends.close()
 
     run(main())

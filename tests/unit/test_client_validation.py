@@ -13,7 +13,7 @@ import pytest
 from supervisor import NewJob, enqueue, enqueue_many, handler
 from supervisor.db.queries.enqueue import single
 from supervisor.errors import InvalidJob, SettingsInvalid
-from supervisor.model.new_job import Alike, elements
+from supervisor.model.new_job import SimilarJobs, elements
 from supervisor.model.payload import EMPTY
 from tests.unit.test_payload import jsonb
 
@@ -176,7 +176,7 @@ def test_an_element_of_a_bulk_holds_all_that_was_chosen() -> None:
 def test_jobs_that_are_alike_are_those_made_one_by_one() -> None:
     options: dict[str, Any] = {"queue": "q", "unique_key": "k", "unique_for": 5, "headers": {"h": 1}}
     made = [NewJob("mail", {"n": n}, **options) for n in range(3)]
-    alike = Alike(made[0], [job.payload_json for job in made])
+    alike = SimilarJobs(made[0], [job.payload_json for job in made])
     assert list(elements(alike, "skip")) == [job.element("skip") for job in made]
     assert [job.element("skip") for job in alike] == [job.element("skip") for job in alike[:]]
     assert [job.payload_json for job in alike] == ['{"n":0}', '{"n":1}', '{"n":2}']

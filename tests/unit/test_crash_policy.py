@@ -5,12 +5,12 @@ import pytest
 from supervisor.db.queries.worker import Settlement
 from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
 from supervisor.parent.workers.exit_reasons import say_death
-from supervisor.wire.scoreboard import Entry, Phase, Scoreboard, Snapshot, WorkerState
+from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")
 
 
-def entry(job_id: int, phase: Phase, *, event: str = "", killed: bool = False, **rest: object) -> Entry:
+def entry(job_id: int, phase: Phase, *, event: str = "", killed: bool = False, **rest: object) -> ScoreboardEntry:
     facts: dict[str, object] = {
         "index": job_id,
         "job_id": job_id,
@@ -28,11 +28,11 @@ def entry(job_id: int, phase: Phase, *, event: str = "", killed: bool = False, *
         "killed": killed,
         "torn": False,
     }
-    return Entry(**{**facts, **rest})  # type: ignore[arg-type]
+    return ScoreboardEntry(**{**facts, **rest})  # type: ignore[arg-type]
 
 
-def after(death: Death, *entries: Entry) -> list[Settlement]:
-    board = Snapshot(7, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, list(entries))
+def after(death: Death, *entries: ScoreboardEntry) -> list[Settlement]:
+    board = ScoreboardSnapshot(7, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, list(entries))
     return judge(board, death, base_s=1.0, cap_s=60.0)
 
 

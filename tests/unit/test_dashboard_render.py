@@ -11,12 +11,12 @@ from starlette.datastructures import QueryParams
 
 from supervisor.dashboard import actions
 from supervisor.dashboard.actions import Done
-from supervisor.dashboard.error_pages import Refused, problem
+from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.pages.jobs import Asked
 from supervisor.dashboard.pages.queues import MINUTES, as_lines, hour
 from supervisor.dashboard.render import as_json, environment, pretty, visible
 from supervisor.dashboard.sparkline import spark
-from supervisor.db.queries.dashboard import Line, as_contained
+from supervisor.db.queries.dashboard import MinuteCount, as_contained
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import is_loopback
@@ -93,15 +93,16 @@ def test_json_is_contained_and_anything_else_is_text(text: str, holds: bool) -> 
     "words", ["status=x", "before=x", "after=-1", f"before={2**63}", "q=%00", f"kind={'x' * 1001}"]
 )
 def test_what_cannot_be_asked_is_refused(words: str) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRefused) as refused:
         Asked.read(QueryParams(words))
     assert refused.value.status_code == 400
 
 
 def test_lines_are_added_up_and_what_is_out_of_range_is_left_out() -> None:
     lines = as_lines(
-        [Line("a", "done", 0, 2), Line("a", "done", 59, 3), Line("a", "failed", 5, 1), Line("a", "dead", 5, 1),
-         Line("a", "done", 60, 9), Line("a", "done", -1, 9), Line("b", "odd", 1, 1)]
+        [MinuteCount("a", "done", 0, 2), MinuteCount("a", "done", 59, 3), MinuteCount("a", "failed", 5, 1),
+         MinuteCount("a", "dead", 5, 1),
+         MinuteCount("a", "done", 60, 9), MinuteCount("a", "done", -1, 9), MinuteCount("b", "odd", 1, 1)]
     )  # fmt: skip
     seen = hour(lines["a"])
     assert (len(seen["done_line"]), seen["done_in_hour"], seen["bad_in_hour"], seen["bad_line"][5]) == (

@@ -4,7 +4,7 @@ import heapq
 import random
 from collections import deque
 
-from supervisor.model.forecast import Facts, Load, forecast
+from supervisor.model.forecast import ForecastFacts, Load, forecast
 
 HOUR = 3600.0
 WINDOW = 900.0
@@ -121,7 +121,7 @@ class Hour:
             load[tuple(lane)] = runs + 1, sum_s + took
         runs = sorted(took for _, _, _, one, took in self.ended if one == kind)
         even = [runs[round(step * (len(runs) - 1) / 20)] for step in range(21)] if runs else []
-        return Facts(
+        return ForecastFacts(
             now, "queued", queue, priority, kind, run_at, before=before, slots=SLOTS * len(self.workers),
             seen_s=min(now, WINDOW), load=[Load(*lane, *sums) for lane, sums in load.items()],
             runs_s=even, runs=len(runs),
@@ -151,7 +151,9 @@ def test_nine_of_ten_answers_hold_in_an_hour_of_mixed_load_with_workers_that_die
 def test_what_cannot_be_known_has_a_reason():
     def why(**facts):
         return forecast(
-            Facts(**{"now": 100.0, "status": "queued", "queue": "q", "priority": 0, "kind": "k", "slots": 4} | facts)
+            ForecastFacts(
+                **{"now": 100.0, "status": "queued", "queue": "q", "priority": 0, "kind": "k", "slots": 4} | facts
+            )
         )
 
     assert why(waits_for="other jobs").unknown == "the job waits for other jobs"
@@ -173,7 +175,7 @@ def test_limits_of_the_queue_count():
 
     def start(**facts):
         found = forecast(
-            Facts(0.0, "queued", "q", 0, "k", before={"k": 100}, slots=10, seen_s=100.0, load=load, **facts)
+            ForecastFacts(0.0, "queued", "q", 0, "k", before={"k": 100}, slots=10, seen_s=100.0, load=load, **facts)
         )
         return found.start.latest.timestamp()
 

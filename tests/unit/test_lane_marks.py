@@ -3,7 +3,7 @@
 import random
 from collections.abc import Sequence
 
-from supervisor.db.queries.worker import Answer, ClaimedJob, Lane, Mark, epoch_us, mark_at
+from supervisor.db.queries.worker import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
 from supervisor.worker.lane_marks import LOOKBACK_S, LaneMarks
 
 A, B, C = Lane("a", 0), Lane("a", 5), Lane("b", 0)
@@ -16,8 +16,8 @@ def at(seconds: float) -> Mark:
 
 def answer(
     marks: dict[int, Mark] | None = None, *, short: bool = True, now: float = 1000.0, jobs: Sequence[ClaimedJob] = ()
-) -> Answer:
-    return Answer(list(jobs), marks or {}, 0, [], short, None, (T0 / 1e6) + now)
+) -> WorkAnswer:
+    return WorkAnswer(list(jobs), marks or {}, 0, [], short, None, (T0 / 1e6) + now)
 
 
 def job(seconds: float, id_: int) -> ClaimedJob:
@@ -196,7 +196,7 @@ def test_a_lane_that_was_not_read_to_its_end_keeps_its_mark() -> None:
     lanes = [Lane("full", 0), Lane("empty", 0)]
     marks.publish([(lane, Mark()) for lane in lanes])
     asked, _, _ = marks.plan()
-    answer = Answer([], {}, 0, [], True, None, 1_800_000_000.0, unread=frozenset({asked.index(Lane("full", 0))}))
+    answer = WorkAnswer([], {}, 0, [], True, None, 1_800_000_000.0, unread=frozenset({asked.index(Lane("full", 0))}))
     marks.learn(asked, answer, 0.25)
     marks._restart_at = float("inf")
     asked, found, _ = marks.plan()

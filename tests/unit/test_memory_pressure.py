@@ -15,9 +15,9 @@ import pytest
 from supervisor.parent.workers.cgroup import Memory, directories, memory
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.memory_pressure import MemoryWatch
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.settings.values import usable_cpus
-from supervisor.wire.scoreboard import Snapshot, WorkerState
+from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
 from tests.support.waiting import wait_until
 
 MIB = 2**20
@@ -35,15 +35,15 @@ class Worker:
         assert self.process.stdout.readline() == b"full\n"
         self.slot = slot
         self.pid = self.process.pid
-        self.state = State.READY
+        self.state = ProcessState.READY
         self.birth_rss = 10 * MIB
         self.caused: str | None = "drain"
 
-    def snapshot(self) -> Snapshot:
-        return Snapshot(self.pid, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, [])
+    def snapshot(self) -> ScoreboardSnapshot:
+        return ScoreboardSnapshot(self.pid, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, [])
 
     def kill(self, reason: str) -> None:
-        self.state = State.KILLED
+        self.state = ProcessState.KILLED
         self.process.kill()
 
 
@@ -108,13 +108,13 @@ def test_the_worker_that_has_grown_most_is_ended_before_the_limit(
     place = group(tmp_path, limit_mb=512, used_mb=400)
     one = watch(place, thin, fat)
     far = one.look()
-    assert (thin.state, fat.state) == (State.READY, State.READY)
+    assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.READY)
     group(place, limit_mb=512, used_mb=500)
     assert one.look() < far
-    assert (thin.state, fat.state) == (State.READY, State.KILLED)
+    assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
     assert fat.caused == OUT_OF_MEMORY
     one.look()
-    assert thin.state is State.READY
+    assert thin.state is ProcessState.READY
 
 
 def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
@@ -126,7 +126,7 @@ def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
     one.look()
     wait_until(lambda: Path(f"/proc/{fat.pid}/statm").read_text().split()[1] == "0")
     one.look()
-    assert (thin.state, fat.state) == (State.READY, State.KILLED)
+    assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
 
 
 def test_no_worker_is_ended_for_memory_that_was_freed_during_the_look(
@@ -139,7 +139,7 @@ def test_no_worker_is_ended_for_memory_that_was_freed_during_the_look(
         return [thin]
 
     MemoryWatch(living, places=[group(tmp_path, limit_mb=512, used_mb=482)]).look()
-    assert thin.state is State.READY
+    assert thin.state is ProcessState.READY
 
 
 def test_a_program_that_a_handler_started_counts_and_ends_with_its_worker(
@@ -148,7 +148,7 @@ def test_a_program_that_a_handler_started_counts_and_ends_with_its_worker(
     thin, parent = workers(40), workers(120, START)
     children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
     watch(group(tmp_path, limit_mb=512, used_mb=500), thin, parent).look()
-    assert (thin.state, parent.state) == (State.READY, State.KILLED)
+    assert (thin.state, parent.state) == (ProcessState.READY, ProcessState.KILLED)
     deadline = time.monotonic() + 10
     for pid in children:
         while Path(f"/proc/{pid}/statm").exists() and Path(f"/proc/{pid}/statm").read_text().split()[1] != "0":
@@ -159,7 +159,7 @@ def test_a_program_that_a_handler_started_counts_and_ends_with_its_worker(
 def test_no_worker_is_ended_where_that_would_not_help(tmp_path: Path, workers: Callable[..., Worker]) -> None:
     thin = workers(12)
     watch(group(tmp_path, limit_mb=1024, used_mb=1020), thin).look()
-    assert thin.state is State.READY
+    assert thin.state is ProcessState.READY
 
 
 @pytest.mark.parametrize(

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from supervisor.model.cron import Entry
+from supervisor.model.cron import CronEntry
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,
     Drain,
     Drained,
     Hungry,
-    Lane,
+    LaneName,
     Lanes,
-    Mark,
+    LaneStart,
     Message,
     More,
     Ready,
@@ -31,13 +31,13 @@ from supervisor.wire.messages import (
 ALL: list[Message] = [
     Wake(),
     Wake("é'\"\\", (SetBack("a", -100, 5), SetBack("b", 100, 2**60)), 7),
-    Lanes((Mark("bulk", 3, 1_700_000_000_000_000, 2**62),), (Lane("old", 0),)),
+    Lanes((LaneStart("bulk", 3, 1_700_000_000_000_000, 2**62),), (LaneName("old", 0),)),
     Drain(12345.678, "SIGTERM"),
     CancelJob(2**62, 3),
     Stop(),
     Stop(now=True),
     Ready(812, 2**62, ("email.welcome", "ünïcode"), 50_000_000),
-    Ready(1, 2, ("k",), 3, (), (Entry("k:ü", "k", "* * * * *", "UTC", 1, '{"a":1}', "q", -100, 20, 3, None),)),
+    Ready(1, 2, ("k",), 3, (), (CronEntry("k:ü", "k", "* * * * *", "UTC", 1, '{"a":1}', "q", -100, 20, 3, None),)),
     Hungry(None, True),
     Hungry(0.25, False),
     More(),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.queries.health import Index
+from supervisor.db.queries.database_health import IndexFigures
 from supervisor.db.queries.reindex import Obstacle, Past, Rights
 from supervisor.parent.maintenance.reindex_policy import hinders, next_wait, problem
 
@@ -63,7 +63,7 @@ def test_young_transactions_are_met_and_all_else_is_waited_for() -> None:
     ],
 )
 def test_what_server_and_role_do_not_let_be_done_has_a_remedy(found: Rights, drops: bool, words: str | None) -> None:
-    why = problem(found, Index("job", "job_lane", 2**27, 2**26, True, 2**26), "supervisor", drops=drops)
+    why = problem(found, IndexFigures("job", "job_lane", 2**27, 2**26, True, 2**26), "supervisor", drops=drops)
     if words is None:
         assert why is None
     else:

@@ -7,8 +7,8 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.samples import Sample
 
+from supervisor.db.queries.database_health import Depth, Depths, HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.gates import Gate, Gates
-from supervisor.db.queries.health import Depth, Depths, Holder, HolderKind, TableHealth
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.worker import Settlement
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
@@ -17,7 +17,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables
 from supervisor.parent.workers.crash_policy import uncounted
 from supervisor.parent.workers.exit_reasons import death_word
-from supervisor.wire.scoreboard import Entry, Phase, Scoreboard
+from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
 
 BOUNDS = (0.1, 1.0, 5.0)
 register_labels("queue", ["mail", "default"])
@@ -66,7 +66,7 @@ def test_nothing_is_written_before_the_flush_and_all_of_it_after() -> None:
 # -- what a dead worker had not counted ------------------------------------------------------------
 
 
-def entry(board: Scoreboard, job_id: int, event: str | None, queue: int = 1) -> Entry:
+def entry(board: Scoreboard, job_id: int, event: str | None, queue: int = 1) -> ScoreboardEntry:
     """A job on the board: returned with *event*, or still running."""
     index = board.claim(job_id, 1, "welcome", queue=queue)
     board.start(index)
@@ -190,12 +190,12 @@ def test_of_gates_nothing_is_told_while_counting_takes_too_long() -> None:
     }
 
 
-def health(*holders: Holder) -> TableHealth:
+def health(*holders: SnapshotHolder) -> TableHealth:
     return TableHealth((), (), holders, (), 0.0, 5, 100, True, 10, 200, 1000.0)
 
 
-def holder(kind: HolderKind, age_s: float | None, name: str = "psql", xids: int = 5) -> Holder:
-    return Holder(kind, name, 1, "u", "active", None, age_s, xids)
+def holder(kind: HolderKind, age_s: float | None, name: str = "psql", xids: int = 5) -> SnapshotHolder:
+    return SnapshotHolder(kind, name, 1, "u", "active", None, age_s, xids)
 
 
 def test_snapshots_are_told_by_what_holds_them_never_by_pid_or_name() -> None:

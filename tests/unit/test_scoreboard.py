@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.testing.transitions import Event
+from supervisor.testing.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
 from supervisor.wire.scoreboard_layout import ENTRY, EVENTS, FAULT, HEADER
 from tests.support.sizes import FULL
@@ -80,7 +80,7 @@ def test_events_are_the_words_that_settle_a_run() -> None:
         "done", "failed", "dead", "snoozed", "waiting", "released", "interrupted", "crashed", "suspect", "unknown",
         "expired",
     }  # fmt: skip
-    assert {event.value for event in Event} >= {"done", "failed", "snoozed", "released", "crashed", "suspect"}
+    assert {event.value for event in JobEvent} >= {"done", "failed", "snoozed", "released", "crashed", "suspect"}
 
 
 def test_an_unknown_event_changes_nothing(board: Scoreboard) -> None:

@@ -2,18 +2,18 @@
 
 import pytest
 
-from supervisor.parent.workers.worker_states import NEXT, Happened, Restart, State, restart
+from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState, Restart, restart
 from supervisor.runtime import exit_codes
 
 
 def test_every_living_state_knows_every_event() -> None:
-    living = [state for state in State if state is not State.EXITED]
+    living = [state for state in ProcessState if state is not ProcessState.EXITED]
     assert set(NEXT) == {(state, what) for state in living for what in Happened}
 
 
 def test_nothing_leaves_exited_and_nothing_undoes_a_kill() -> None:
-    assert all(start is not State.EXITED for start, _ in NEXT)
-    assert {NEXT[State.KILLED, what] for what in Happened} == {State.KILLED, State.EXITED}
+    assert all(start is not ProcessState.EXITED for start, _ in NEXT)
+    assert {NEXT[ProcessState.KILLED, what] for what in Happened} == {ProcessState.KILLED, ProcessState.EXITED}
 
 
 @pytest.mark.parametrize(

@@ -16,10 +16,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from supervisor.adapters.psycopg import Sync
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.actions import Done
-from supervisor.dashboard.error_pages import Refused, problem
+from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.pages.jobs import FILTERS, REACHED, Asked
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -60,7 +60,7 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     command, asked = _command(params)
     upto, at = parameters.number(params, "upto"), parameters.number(params, "at", "seconds since 1970", _LATEST_S)
     if upto is None or at is None:
-        raise Refused(400, "Ask first: GET this address as JSON, then POST to the address that `next` names.")
+        raise RequestRefused(400, "Ask first: GET this address as JSON, then POST to the address that `next` names.")
     place = Place(upto, at, parameters.number(params, "round", "0 or 1", 1) or 0, asked.after or 0)
     done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
     searches = _searches(command, asked, place)
@@ -84,17 +84,17 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
 def _command(params: Mapping[str, str]) -> tuple[str, Asked]:
     # A filter with a wrong name must not be ignored: the command would reach more jobs.
     if unknown := sorted(params.keys() - _KNOWN):
-        raise Refused(400, f"{unknown[0][:40]} is no filter. The filters are {', '.join(FILTERS)}.")
+        raise RequestRefused(400, f"{unknown[0][:40]} is no filter. The filters are {', '.join(FILTERS)}.")
     command, asked = parameters.choice(params, "order", REACHED), Asked.read(params)
     if command is None:
-        raise Refused(400, f"order must be one of {', '.join(REACHED)}")
+        raise RequestRefused(400, f"order must be one of {', '.join(REACHED)}")
     if not asked.reached(command):
-        raise Refused(400, f"You cannot {command} jobs that are {asked.status}.")
+        raise RequestRefused(400, f"You cannot {command} jobs that are {asked.status}.")
     return command, asked
 
 
 def _start(conn: Conn, schema: str) -> Place:
-    return Place(Sync(conn).run(job_commands.last_id(schema)), dashboard_sql.now(conn, schema))
+    return Place(PsycopgAdapter(conn).run(job_commands.last_id(schema)), dashboard_sql.now(conn, schema))
 
 
 def _searches(command: str, asked: Asked, place: Place) -> list[Search]:

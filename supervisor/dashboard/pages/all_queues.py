@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from supervisor.dashboard import parameters
 from supervisor.dashboard.actions import Done
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import known, matching
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -21,10 +21,10 @@ log = get_logger("dashboard")
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that names the queues which the command would change."""
     if unknown := sorted(params.keys() - {"order", "q"}):
-        raise Refused(400, f"{unknown[0][:40]} is no filter. The only filter is q: text in the name of a queue.")
+        raise RequestRefused(400, f"{unknown[0][:40]} is no filter. The only filter is q: text in the name of a queue.")
     command, text = parameters.choice(params, "order", ("pause", "resume")), parameters.text(params, "q")
     if command is None:
-        raise Refused(400, "order must be one of pause, resume")
+        raise RequestRefused(400, "order must be one of pause, resume")
     depths, settings, _ = await known(answers)
     paused = {name for name, one in settings.items() if one.paused_at}
     names = {one.queue for one in matching(depths, text)}

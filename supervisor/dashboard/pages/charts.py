@@ -15,7 +15,7 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import run_stats
-from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Selection, Stats, Times
+from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Stats, StatsSelection, Times
 from supervisor.metrics import MAX_LABELS, OTHER
 
 MOST_SHOWN: Final = 50
@@ -52,7 +52,7 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any]) -> Page:
     span = RANGES[asked["range"]]
     now = dashboard_sql.now(conn, schema)
     first = (now // span.period_s + 1) * span.period_s - span.seconds
-    chosen = Selection(span.period_s, first, span.points, asked["by"], asked["queue"], asked["kind"])
+    chosen = StatsSelection(span.period_s, first, span.points, asked["by"], asked["queue"], asked["kind"])
     periods, named = run_stats.sums(conn, schema, chosen)
     names = sorted(named, key=lambda name: (-SORTS[asked["sort"]](named[name]), name))
     lines = run_stats.lines(conn, schema, chosen, names[:MOST_SHOWN], bars=span.bars)

@@ -10,14 +10,14 @@ from typing import Any, Final
 
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import STATEMENT_TIMEOUT_S, SharedAnswers
-from supervisor.db.queries.health import table_health
-from supervisor.doctor import Level, Limits, Report, examine
+from supervisor.db.queries.database_health import table_health
+from supervisor.doctor import Level, Report, Thresholds, examine
 from supervisor.settings import Settings
 
 _LASTS_S: Final = 5.0
 _EXAMINED_FOR_S: Final = 30.0
 _WAIT_S: Final = 0.4
-_LIMITS: Final = Limits(patience_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S)
+_LIMITS: Final = Thresholds(patience_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S)
 
 
 async def page(answers: SharedAnswers, settings: Settings) -> Page:

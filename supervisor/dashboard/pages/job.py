@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from supervisor.dashboard.actions import FORCE_S
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
@@ -30,7 +30,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     await answers.report_viewer()
     row = None if job_id >= 2**63 else await answers.pool.look(operator_sql.show_job, job_id, most=MOST_SHOWN)
     if row is None:
-        raise Refused(
+        raise RequestRefused(
             404,
             f"There is no job {job_id}. It never existed, or it was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done) "
             "or SUPERVISOR_KEEP_DEAD_DAYS (dead).",

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor.dashboard import parameters
-from supervisor.dashboard.error_pages import Refused
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
@@ -131,4 +131,4 @@ def _failure(params: Mapping[str, str]) -> str | None:
     try:
         return None if value is None else check_failure("failure", value)
     except InvalidJob as error:
-        raise Refused(400, f"failure {error.reason}") from None
+        raise RequestRefused(400, f"failure {error.reason}") from None

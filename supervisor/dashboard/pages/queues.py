@@ -19,7 +19,7 @@ from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.dashboard import Line
+from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.status import QueueDepth
 from supervisor.runtime.formatting import rate
@@ -112,7 +112,7 @@ def described(depth: QueueDepth, lines: Lines, settings: QueueSettings | None) -
     }
 
 
-def as_lines(rows: Iterable[Line]) -> Lines:
+def as_lines(rows: Iterable[MinuteCount]) -> Lines:
     """The counts by queue and event, one number per minute."""
     found: Lines = {}
     for row in rows:

@@ -307,7 +307,7 @@ def named(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, Named]
     return {row[0]: Named(*row) for row in rows_sync(conn, schema, "named_jobs", ids=list(ids))}
 
 
-class Holder(NamedTuple):
+class JobHolder(NamedTuple):
     """The worker that runs a job. `doing` is what was reported about the job."""
 
     worker: str
@@ -316,13 +316,13 @@ class Holder(NamedTuple):
     doing: Any
 
 
-def holder(conn: Connection, schema: str, job_id: int) -> Holder | None:
+def holder(conn: Connection, schema: str, job_id: int) -> JobHolder | None:
     """The worker that runs a job. None if the job does not run."""
     found = rows_sync(conn, schema, "holder", id=job_id)
-    return Holder(*found[0]) if found else None
+    return JobHolder(*found[0]) if found else None
 
 
-class Line(NamedTuple):
+class MinuteCount(NamedTuple):
     """How many jobs of one queue ended in one way in one minute; minute 0 is the oldest."""
 
     queue: str
@@ -331,10 +331,10 @@ class Line(NamedTuple):
     jobs: int
 
 
-def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] | None = None) -> list[Line]:
+def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] | None = None) -> list[MinuteCount]:
     """The counts of the last *minutes* for each of *queues*. None: for all queues together, under the name ''."""
     wanted = None if queues is None else list(queues)
-    return [Line(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=wanted)]
+    return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=wanted)]
 
 
 def look(conn: Connection, schema: str, *, seconds: float) -> None:

@@ -5,7 +5,7 @@
 Always true: a schema that was not made by a demo is never dropped. Two demos never share a schema, because an advisory
 lock protects it as long as the connection lives.
 
-Elsewhere: which answers are expected (demo/steps.py); the handlers that write to lab_call (handlers/lab.py).
+Elsewhere: which answers are expected (demo/stages.py); the handlers that write to lab_call (handlers/lab.py).
 """
 
 from collections.abc import Iterator, Sequence
@@ -46,7 +46,7 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class DemoJobState:
     """The state of one job."""
 
     id: int
@@ -129,13 +129,13 @@ class LabDatabase:
             return None
         return Held(rows[0][0], rows[0][1], started, [row[2] for row in rows if not row[3]])
 
-    def outcomes(self, ids: Sequence[int]) -> list[Outcome]:
+    def outcomes(self, ids: Sequence[int]) -> list[DemoJobState]:
         """The state of each of the jobs."""
         query: LiteralString = (
             "select id, kind, status, attempts, crashes, reason, last_error "
             "from {schema}.jobs where id = any (%s) order by id"
         )
-        return [Outcome(*row) for row in self._rows(query, [list(ids)])]
+        return [DemoJobState(*row) for row in self._rows(query, [list(ids)])]
 
     def shortest_retry_s(self, kind: str, after_attempt: int) -> float | None:
         """The shortest time between the calls of attempt *after_attempt* and of the next one, over jobs of *kind*."""

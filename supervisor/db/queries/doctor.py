@@ -1,7 +1,7 @@
 """Facts for the doctor. Each question is one statement, with limits on rows and time, in a transaction of its own.
 
     doctor/ --asks--> this module --> doctor.sql        the state of the server and of the schema
-                                  --> health.py         sizes, dead rows, snapshots, slots
+                                  --> database_health.py         sizes, dead rows, snapshots, slots
 
 Always true: after a question that fails, the connection can be used for the next one. No statement reads more rows than
 its limit or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one.
@@ -23,7 +23,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
 from supervisor.db.connections.listener import listen, unlisten
-from supervisor.db.queries import health as health_sql
+from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules

@@ -1,4 +1,4 @@
-"""Steps that add checked jobs on a caller's connection (supervisor/db/steps.py).
+"""Steps that add checked jobs on a caller's connection (supervisor/db/sending.py).
 
     one    select ... enqueue(...)              one round trip
     many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A batch needs a second one,
@@ -23,14 +23,14 @@ from functools import cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from supervisor.adapters.steps import Block
-from supervisor.db.steps import array, copy, send
+from supervisor.adapters.operation import Block
+from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
-from supervisor.model.new_job import USUAL, Alike, NewJob, variants
+from supervisor.model.new_job import USUAL, NewJob, SimilarJobs, variants
 from supervisor.model.payload import EMPTY, JsonText
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Row, Steps
+    from supervisor.adapters.operation import Operation, Row
 
 Answer: TypeAlias = "tuple[int, bool]"
 T = TypeVar("T")
@@ -127,7 +127,7 @@ class Bulk:
         return self.undoable or self.last is not None or len(self.documents) > 1
 
 
-def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Steps[Answer]:
+def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[Answer]:
     """Add one job like *like*, with *payload* instead of its own. Return (id, created)."""
     if "after" in like.more:
         refuse((yield from send(schema, ASK, question([like], on_conflict))), ("",))
@@ -135,7 +135,7 @@ def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Steps
     return answer((yield from send(schema, text, *args, often=True)))
 
 
-def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Steps[T]:
+def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Operation[T]:
     """Add the jobs of *bulk*, all or none, and return what *judge* makes of the answers.
 
     *judge* gets (id, created) for each job, in their order, with the last job at the end. If the bulk is undoable and
@@ -144,7 +144,7 @@ def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Steps[T
     if bulk.question is not None:
         refuse((yield from send(schema, ASK, bulk.question)), bulk.fields)
 
-    def added() -> Steps[T]:
+    def added() -> Operation[T]:
         answers: list[Answer] = []
         for document in bulk.documents:
             answers += [(row[0], row[1]) for row in (yield from send(schema, MANY, document))]
@@ -158,7 +158,7 @@ def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Steps[T
     return result
 
 
-def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]], T]) -> Steps[T | None]:
+def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]], T]) -> Operation[T | None]:
     """Add plain *jobs* by COPY, and return what *judge* makes of their ids.
 
     Returns None, and does nothing, if COPY is not possible here (see `_Reserved.of`). Rows are generated while they are
@@ -224,7 +224,7 @@ class _Reserved:
         now = _at(self.now_us)
         tails = {key: "".join(f"\t{one[name] or now}" for name in names) for key, one in options.items()}
         rows: Iterable[str]
-        if isinstance(jobs, Alike):
+        if isinstance(jobs, SimilarJobs):
             kind, tail = _escaped(jobs.first.kind), tails[keys[0]]
             rows = (
                 f"{job_id}\t{kind}\t{_escaped(payload)}{tail}\n"

@@ -10,16 +10,16 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from supervisor.adapters.psycopg import Async, Sync
+from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.queries import queues as queues_sql
-from supervisor.db.steps import ask
-from supervisor.model.forecast import Facts, Forecast, Load, forecast
+from supervisor.db.sending import ask
+from supervisor.model.forecast import Forecast, ForecastFacts, Load, forecast
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection
 
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import SyncConn
-    from supervisor.adapters.steps import Steps
 
 _MOST_PAGES: Final = 250
 _MOST_BEFORE: Final = 50_000
@@ -39,7 +39,7 @@ class Recent(NamedTuple):
     seen_s: float
 
 
-def recent(schema: str) -> Steps[Recent]:
+def recent(schema: str) -> Operation[Recent]:
     """Read the runs that ended lately."""
     rows = yield from ask(schema, "recent_runs", pages=_MOST_PAGES)
     return Recent([Load(*row[:5]) for row in rows], [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
@@ -47,16 +47,16 @@ def recent(schema: str) -> Steps[Recent]:
 
 async def recent_async(conn: AsyncConnection, schema: str) -> Recent:
     """Do what `recent` does, on an async connection of the service."""
-    return await Async(conn).run(recent(schema))
+    return await PsycopgAsyncAdapter(conn).run(recent(schema))
 
 
-def of_job(schema: str, job_id: int) -> Steps[Forecast]:
+def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     """Estimate when a job will run."""
     rows = yield from ask(schema, "forecast_job", id=job_id)
     if not rows:
         return Forecast(unknown=f"there is no job {job_id}")
     now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, slots = rows[0]
-    job = Facts(now, status, queue, priority, kind, run_at, started_at, finished_at)
+    job = ForecastFacts(now, status, queue, priority, kind, run_at, started_at, finished_at)
     if status not in ("queued", "running"):
         return forecast(job)
     found = yield from recent(schema)
@@ -75,7 +75,7 @@ def of_job(schema: str, job_id: int) -> Steps[Forecast]:
     if suspect:
         held = "the job runs alone next, when a worker has nothing else to do"
     return forecast(
-        Facts(
+        ForecastFacts(
             now,
             status,
             queue,
@@ -111,4 +111,4 @@ _WAITS: Final = {
 
 def forecast_of(conn: SyncConn, schema: str, job_id: int) -> Forecast:
     """Do what `of_job` does, on a connection of the service."""
-    return Sync(conn).run(of_job(schema, job_id))
+    return PsycopgAdapter(conn).run(of_job(schema, job_id))

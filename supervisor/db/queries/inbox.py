@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from psycopg import AsyncConnection, AsyncCursor
 from psycopg.rows import tuple_row
 
+from supervisor.db.sending import send
 from supervisor.db.statements import statement
-from supervisor.db.steps import send
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
 
 _SEEN: Final = "select {schema}.first_seen(%s::text, %s::text)"
 
 
-def first_seen(schema: str, consumer: str, event_id: str) -> Steps[bool]:
+def first_seen(schema: str, consumer: str, event_id: str) -> Operation[bool]:
     """Note the event. Return whether it was new."""
     [row] = yield from send(schema, _SEEN, consumer, event_id)
     return bool(row[0])

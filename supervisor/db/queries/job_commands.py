@@ -20,14 +20,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from supervisor.adapters.steps import Block, refusal, sqlstate
+from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.queries.worker import numbers
-from supervisor.db.steps import array, ask
+from supervisor.db.sending import array, ask
 from supervisor.errors import InvalidJob
 from supervisor.runtime.sealing import seal
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
     from supervisor.db.queries.operator import Filter
 
 PAGE: Final = 1000
@@ -41,13 +41,13 @@ _NO_STEP: Final = "22023"
 T = TypeVar("T")
 
 
-def last_id(schema: str) -> Steps[int]:
+def last_id(schema: str) -> Operation[int]:
     """The highest job id at this moment."""
     [row] = yield from ask(schema, "last_id")
     return int(row[0])
 
 
-def for_each(schema: str, wanted: Filter, upto: int, command: Callable[[list[int]], Steps[Any]]) -> Steps[None]:
+def for_each(schema: str, wanted: Filter, upto: int, command: Callable[[list[int]], Operation[Any]]) -> Operation[None]:
     """Apply *command*, page by page, to all jobs that match *wanted* and have an id up to *upto*."""
     # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
     # second pass also finds jobs that have gone back to the queue meanwhile.
@@ -60,13 +60,15 @@ def for_each(schema: str, wanted: Filter, upto: int, command: Callable[[list[int
                 yield from command(ids)
 
 
-def for_ids(ids: Sequence[int], command: Callable[[list[int]], Steps[Any]]) -> Steps[None]:
+def for_ids(ids: Sequence[int], command: Callable[[list[int]], Operation[Any]]) -> Operation[None]:
     """Apply *command* to the jobs with these *ids*, page by page."""
     for start in range(0, len(ids), PAGE):
         yield from command(list(ids[start : start + PAGE]))
 
 
-def matching(schema: str, wanted: Filter, *, after: int, upto: int, most: int) -> Steps[tuple[list[int], int | None]]:
+def matching(
+    schema: str, wanted: Filter, *, after: int, upto: int, most: int
+) -> Operation[tuple[list[int], int | None]]:
     """Return the next ids above *after* that match *wanted*, and the id from which to go on. None: all is read."""
     if wanted.failure is not None:
         [row] = yield from ask(
@@ -101,7 +103,7 @@ def matching(schema: str, wanted: Filter, *, after: int, upto: int, most: int) -
     return list(row[0]), row[1]
 
 
-def count(schema: str, wanted: Filter, upto: int, *, most: int) -> Steps[tuple[int, list[int]]]:
+def count(schema: str, wanted: Filter, upto: int, *, most: int) -> Operation[tuple[int, list[int]]]:
     """Count the jobs that match *wanted*, and return the first ids too. Counting stops above *most*."""
     total, first = 0, list[int]()
     after: int | None = 0
@@ -112,25 +114,25 @@ def count(schema: str, wanted: Filter, upto: int, *, most: int) -> Steps[tuple[i
     return total, first
 
 
-def dead_kinds(schema: str, ids: Sequence[int]) -> Steps[list[tuple[int, str]]]:
+def dead_kinds(schema: str, ids: Sequence[int]) -> Operation[list[tuple[int, str]]]:
     """The ids and kinds of those of *ids* that are dead or cancelled."""
     return [(row[0], row[1]) for row in (yield from ask(schema, "dead_kinds", ids=numbers(ids)))]
 
 
-def retried(schema: str, ids: Sequence[int]) -> Steps[tuple[int, int]]:
+def retried(schema: str, ids: Sequence[int]) -> Operation[tuple[int, int]]:
     """How many of the retried jobs *ids* have ended well, and how many have failed again."""
     [row] = yield from ask(schema, "retried", ids=numbers(ids))
     return row[0], row[1]
 
 
-def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> Steps[dict[int, str]]:
+def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> Operation[dict[int, str]]:
     """Cancel jobs. Return for each id "cancelled", or "asked" if it runs and its handler is being asked to stop.
 
     An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
 
-    def cancelled() -> Steps[dict[int, str]]:
+    def cancelled() -> Operation[dict[int, str]]:
         rows = yield from ask(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s)
         return {row[0]: row[1] for row in rows}
 
@@ -152,7 +154,7 @@ class Start(NamedTuple):
     step: str | None
 
 
-def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Steps[tuple[list[int], list[int]]]:
+def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Operation[tuple[list[int], list[int]]]:
     """Put dead or cancelled jobs back into their queues, with their counts reset.
 
     Args:
@@ -176,7 +178,7 @@ def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Steps[
     return back + more_back, taken + more_taken
 
 
-def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Steps[list[int]]:
+def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Operation[list[int]]:
     """Do what `retry` does, but for all jobs or none. If a unique key is taken, the database raises error 23505.
 
     Raises InvalidJob if one of them has no such step.
@@ -188,7 +190,7 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ste
     return [row[0] for row in back]
 
 
-def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Steps[bool]:
+def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:
     """Say what a step in doubt has returned (JSON text), or None to run it again, and retry the job.
 
     Returns:
@@ -205,7 +207,7 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Steps
     )
 
 
-def _of_step(steps: Steps[T]) -> Steps[T]:
+def _of_step(steps: Operation[T]) -> Operation[T]:
     """Send *steps*. If the database knows no such step, raise InvalidJob, and leave the caller's transaction usable."""
     try:
         answer: T = yield Block(steps)
@@ -216,14 +218,14 @@ def _of_step(steps: Steps[T]) -> Steps[T]:
         raise InvalidJob("step", refusal(error)) from None
 
 
-def release_order(schema: str, ids: Sequence[int]) -> Steps[list[int]]:
+def release_order(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
     """Free the ordering keys that dead jobs hold. Return the ids that held one. A retried job takes its key again."""
     return [row[0] for row in (yield from ask(schema, "release_order", ids=numbers(ids)))]
 
 
 def reschedule(
     schema: str, ids: Sequence[int], *, at: datetime | None = None, delay_s: float | None = None
-) -> Steps[dict[int, datetime]]:
+) -> Operation[dict[int, datetime]]:
     """Change when queued jobs are due: *at* a point in time, or *delay_s* from now.
 
     Without either, or with a time in the past, the jobs are due now.

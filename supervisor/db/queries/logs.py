@@ -11,7 +11,7 @@ from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.db.queries.worker import numbers, texts
-from supervisor.model.log_lines import Line, read_lines
+from supervisor.model.log_lines import LogLine, read_lines
 from supervisor.runtime.sealing import key_of, open_, seal
 
 MOST_RUNS: Final = 20
@@ -42,7 +42,7 @@ class RunLog(NamedTuple):
     worker: str
     logged: int
     key_id: str | None
-    lines: list[Line]
+    lines: list[LogLine]
 
 
 async def store_logs(

@@ -9,17 +9,17 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from supervisor.adapters.psycopg import Async, Sync
+from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.fetch import rows_sync, value
 from supervisor.db.queries.worker import numbers
-from supervisor.db.steps import array, ask, moment
+from supervisor.db.sending import array, ask, moment
 from supervisor.runtime.formatting import count, length
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection, Connection
 
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncConn, SyncConn
-    from supervisor.adapters.steps import Steps
 
 
 class Need(NamedTuple):
@@ -69,7 +69,7 @@ def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
     return next((name for (name,) in rows_sync(conn, schema, "need_of_job", id=job_id)), None)
 
 
-def listed(schema: str) -> Steps[list[Need]]:
+def listed(schema: str) -> Operation[list[Need]]:
     """List the needs that jobs lack or have lacked lately."""
     rows = yield from ask(schema, "needs")
     return [Need(row[0], row[1], datetime.fromisoformat(row[2]), moment(row[3]), *row[4:]) for row in rows]
@@ -77,9 +77,9 @@ def listed(schema: str) -> Steps[list[Need]]:
 
 def needs(conn: SyncConn, schema: str) -> list[Need]:
     """Do what `listed` does, on a connection of the service."""
-    return Sync(conn).run(listed(schema))
+    return PsycopgAdapter(conn).run(listed(schema))
 
 
 async def needs_async(conn: AsyncConn, schema: str) -> list[Need]:
     """Do what `needs` does, on an async connection."""
-    return await Async(conn).run(listed(schema))
+    return await PsycopgAsyncAdapter(conn).run(listed(schema))

@@ -40,7 +40,7 @@ class Swept(NamedTuple):
     status: str
 
 
-class Ended(NamedTuple):
+class SweptSessions(NamedTuple):
     """What ended sessions held, and whether more may come. See sweep_ended in functions/070_sweep.sql."""
 
     held: int
@@ -178,7 +178,7 @@ async def low_water(
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class SweepRange:
     """The part of a lane to sweep, from *lo* to before *hi*. Unclaimed rows move to *front*. None: they stay."""
 
     lane: Lane
@@ -188,7 +188,7 @@ class Range:
 
 
 async def sweep(
-    conn: AsyncConnection, schema: str, ranges: Sequence[Range], *, base_s: float, cap_s: float, limit: int = 1000
+    conn: AsyncConnection, schema: str, ranges: Sequence[SweepRange], *, base_s: float, cap_s: float, limit: int = 1000
 ) -> list[Swept]:
     """Sweep *ranges*, at most *limit* rows of each. Return the jobs that were changed."""
     found = await rows(
@@ -218,7 +218,7 @@ async def sweep_ended(
     reach: int,
     since: str | None,
     foreign: Iterable[str] = (),
-) -> Ended:
+) -> SweptSessions:
     """Release the jobs near the front of these lanes that ended sessions of *parent* still hold.
 
     Args:
@@ -238,7 +238,7 @@ async def sweep_ended(
         since=since,
         foreign=quoted(foreign),
     )
-    return Ended(*found[0])
+    return SweptSessions(*found[0])
 
 
 async def publish_mark(conn: AsyncConnection, schema: str, lane: Lane, mark: Mark, *, lower: bool = False) -> None:

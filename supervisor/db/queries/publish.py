@@ -1,4 +1,4 @@
-"""Steps that add checked events on a caller's connection (supervisor/db/steps.py).
+"""Steps that add checked events on a caller's connection (supervisor/db/sending.py).
 
     one    select ... publish(...)              one round trip
     many   select ... publish_many(jsonb)       one statement per part of a bulk
@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from supervisor.adapters.steps import Block
-from supervisor.db.steps import send
+from supervisor.adapters.operation import Block
+from supervisor.db.sending import send
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
     from supervisor.model.new_event import NewEvent
 
 Answer: TypeAlias = "tuple[int, str]"
@@ -30,17 +30,17 @@ select id, event::text
 _MANY: Final = "select id, event::text from {schema}.publish_many(%s::jsonb) order by ord"
 
 
-def one(schema: str, event: NewEvent) -> Steps[Answer]:
+def one(schema: str, event: NewEvent) -> Operation[Answer]:
     """Add one event. Return (id, event id)."""
     args = event.topic, event.payload_json, event.key, event.headers_json, event.event_id_text
     [row] = yield from send(schema, _ONE, *args)
     return row[0], row[1]
 
 
-def many(schema: str, documents: Sequence[str]) -> Steps[list[Answer]]:
+def many(schema: str, documents: Sequence[str]) -> Operation[list[Answer]]:
     """Add the events of the JSON arrays *documents*, all or none. Return (id, event id) of each, in their order."""
 
-    def added() -> Steps[list[Answer]]:
+    def added() -> Operation[list[Answer]]:
         answers: list[Answer] = []
         for document in documents:
             answers += [(row[0], row[1]) for row in (yield from send(schema, _MANY, document))]

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from psycopg import AsyncCursor, Cursor, errors
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.psycopg import Async, Sync
+from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.queries.worker import numbers
+from supervisor.db.sending import ask, moment
 from supervisor.db.statements import statement
-from supervisor.db.steps import ask, moment
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncConn, SyncConn
-    from supervisor.adapters.steps import Steps
 
 _READ_AT_ONCE: Final = 100_000
 
@@ -57,7 +57,7 @@ class QueueSettings(NamedTuple):
         return self.paused_at is not None
 
 
-def listed(schema: str) -> Steps[list[QueueSettings]]:
+def listed(schema: str) -> Operation[list[QueueSettings]]:
     """List every queue that has settings, in the order of their names."""
     return [
         QueueSettings(*row)._replace(paused_at=moment(row[1]), limited_at=moment(row[4]))
@@ -67,12 +67,12 @@ def listed(schema: str) -> Steps[list[QueueSettings]]:
 
 def settings(conn: SyncConn, schema: str) -> list[QueueSettings]:
     """Do what `listed` does, on a connection of the service."""
-    return Sync(conn).run(listed(schema))
+    return PsycopgAdapter(conn).run(listed(schema))
 
 
 async def settings_async(conn: AsyncConn, schema: str) -> list[QueueSettings]:
     """Do what `settings` does, on an async connection."""
-    return await Async(conn).run(listed(schema))
+    return await PsycopgAsyncAdapter(conn).run(listed(schema))
 
 
 def names(conn: SyncConn, schema: str) -> list[str]:

@@ -7,7 +7,7 @@ Always true: a rebuild has a time limit for each lock and for the whole statemen
 closes the connection, and the server ends the statement within about a second. Nothing is rebuilt through a transaction
 pooler, because the settings of the session would also apply to other clients.
 
-Elsewhere: which index is rebuilt, and when (parent/maintenance/reindex.py); sizes (health.py).
+Elsewhere: which index is rebuilt, and when (parent/maintenance/reindex.py); sizes (database_health.py).
 """
 
 import re
@@ -20,7 +20,7 @@ from psycopg import AsyncConnection, errors, sql
 from supervisor.db.connections.link import connect, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.fetch import rows
-from supervisor.db.queries.health import OURS, Index, indexes
+from supervisor.db.queries.database_health import OURS, IndexFigures, indexes
 from supervisor.db.schema.roles import TABLES
 from supervisor.db.statements import statement
 
@@ -77,17 +77,17 @@ class Obstacle(NamedTuple):
     age_s: float | None
 
 
-class State(NamedTuple):
+class IndexInventory(NamedTuple):
     """The indexes of the queue's own tables, and what failed rebuilds have left behind.
 
     `left` has pairs: the index that was left behind, and the name of the index that was to be rebuilt.
     """
 
-    indexes: tuple[Index, ...]
-    left: tuple[tuple[Index, str], ...]
+    indexes: tuple[IndexFigures, ...]
+    left: tuple[tuple[IndexFigures, str], ...]
 
 
-async def state(conn: AsyncConnection, schema: str) -> State:
+async def state(conn: AsyncConnection, schema: str) -> IndexInventory:
     """Read the indexes. A rebuild that still runs looks like one that failed; `obstacles` tells the two apart."""
     ours = [index for index in await indexes(conn, schema) if index.table in TABLES]
     valid = {(index.table, index.name) for index in ours if index.valid}
@@ -96,7 +96,7 @@ async def state(conn: AsyncConnection, schema: str) -> State:
         for index in ours
         if not index.valid and (name := _LEFT.fullmatch(index.name)) and (index.table, name[1]) in valid
     ]
-    return State(tuple(index for index in ours if index.valid), tuple(left))
+    return IndexInventory(tuple(index for index in ours if index.valid), tuple(left))
 
 
 @asynccontextmanager

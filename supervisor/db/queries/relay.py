@@ -33,14 +33,14 @@ class Lead(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class TransactionSnapshot:
     """Which transactions a read could see: all before *next*, except those in *open*."""
 
     next: int
     open: frozenset[int]
 
     @classmethod
-    def parse(cls, text: str) -> Snapshot:
+    def parse(cls, text: str) -> TransactionSnapshot:
         """Read PostgreSQL's text form, xmin:xmax:xip,xip."""
         _, following, running = text.split(":")
         return cls(int(following), frozenset(int(each) for each in running.split(",") if each))
@@ -135,9 +135,9 @@ async def read_outbox(
     positions: Sequence[tuple[int, int]],
     each: int,
     limit: int,
-    since: Snapshot | None,
+    since: TransactionSnapshot | None,
     most_late: int,
-) -> tuple[Snapshot, list[Row]]:
+) -> tuple[TransactionSnapshot, list[Row]]:
     """Read the pending events that were not read before, in the parts of *positions* (part, position).
 
     The answer has the snapshot of this read too. The next call needs it as *since*.
@@ -154,7 +154,7 @@ async def read_outbox(
         since=None if since is None else str(since.next),
         most_late=most_late,
     )
-    return Snapshot.parse(found[0][0]), [Row(*row[1:]) for row in found if row[2] is not None]
+    return TransactionSnapshot.parse(found[0][0]), [Row(*row[1:]) for row in found if row[2] is not None]
 
 
 async def confirm_events(

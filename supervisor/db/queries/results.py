@@ -26,11 +26,11 @@ import psycopg
 from psycopg import AsyncConnection, AsyncCursor, Notify, sql
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.steps import Listen, Notice, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
 from supervisor.db.queries.worker import numbers
+from supervisor.db.sending import ask
 from supervisor.db.statements import channel, statement
-from supervisor.db.steps import ask
 from supervisor.errors import (
     CannotWait,
     DatabaseUnavailable,
@@ -45,7 +45,7 @@ from supervisor.runtime.sealing import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
 
 REGISTERED_S: Final = 60.0
 _AGAIN_S: Final = (5.0, 7.5)
@@ -68,7 +68,7 @@ class Look(NamedTuple):
     attempts: int | None
 
 
-class Waited:
+class AwaitedJob:
     """What one waiter knows about its job."""
 
     def __init__(self, job_id: int) -> None:
@@ -155,11 +155,11 @@ class _Pace:
 # ---- on the caller's connection
 
 
-def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -> Steps[Any]:
+def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -> Operation[Any]:
     """Wait for the result of *job_id* on *listener*. See `result_of` in supervisor/client/results.py."""
     if listener.deaf is not None:
         raise CannotWait(listener.deaf)
-    waited, waiter, pace = Waited(job_id), new_waiter(schema), _Pace(timeout)
+    waited, waiter, pace = AwaitedJob(job_id), new_waiter(schema), _Pace(timeout)
     try:
         yield Listen(waiter)
         while True:
@@ -167,7 +167,7 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
             look = Look(*row)
             if waited.learn(look):
                 break
-            yield Notice(pace.pause(look))
+            yield AwaitNotification(pace.pause(look))
     except GeneratorExit:
         raise  # the generator is being closed, so no step can be sent
     except BaseException:
@@ -179,7 +179,7 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
     return waited.answer()
 
 
-def _unlisten_to(waiter: str) -> Steps[None]:
+def _unlisten_to(waiter: str) -> Operation[None]:
     with suppress(Exception):  # if the connection is lost, it no longer listens anyway
         yield Unlisten(waiter)
 
@@ -208,7 +208,7 @@ class Hub:
         self._schema = schema
         self._waiter = new_waiter(schema)
         self._waiting: dict[int, set[asyncio.Future[None]]] = {}
-        self._known: dict[asyncio.Future[None], Waited] = {}
+        self._known: dict[asyncio.Future[None], AwaitedJob] = {}
         self._wanted: set[int] = set()  # jobs for the next query
         self._over: set[int] = set()  # jobs for which no caller waits any more
         self._news = asyncio.Event()
@@ -232,7 +232,7 @@ class Hub:
         if self._task is None or self._task.done():
             raise CannotWait("it is not open: use it in an `async with` block")
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waited = self._known[ended] = Waited(job_id)
+        waited = self._known[ended] = AwaitedJob(job_id)
         self._waiting.setdefault(job_id, set()).add(ended)
         self._over.discard(job_id)
         self._want(job_id)

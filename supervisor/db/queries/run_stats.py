@@ -92,7 +92,7 @@ async def add(conn: AsyncConnection, schema: str, counted: Mapping[tuple[int, st
         await conn.execute(statement("add_run_stats", schema), {"rows": json.dumps(rows)})
 
 
-class Selection(NamedTuple):
+class StatsSelection(NamedTuple):
     """Which rows to read: `points` periods from `first` (in seconds since 1970) on. `by` is "queue" or "kind"."""
 
     period_s: int
@@ -103,7 +103,7 @@ class Selection(NamedTuple):
     kind: str | None = None
 
 
-def sums(conn: Connection, schema: str, chosen: Selection) -> tuple[list[Stats], dict[str, Stats]]:
+def sums(conn: Connection, schema: str, chosen: StatsSelection) -> tuple[list[Stats], dict[str, Stats]]:
     """The runs of each period, the oldest first, and those of each queue or kind."""
     periods = [Stats()] * chosen.points
     named = {}
@@ -121,7 +121,7 @@ def sums(conn: Connection, schema: str, chosen: Selection) -> tuple[list[Stats],
 
 
 def lines(
-    conn: Connection, schema: str, chosen: Selection, names: Sequence[str], *, bars: int
+    conn: Connection, schema: str, chosen: StatsSelection, names: Sequence[str], *, bars: int
 ) -> dict[str, tuple[list[int], list[int]]]:
     """The done jobs and the bad ends of each of *names* over time. *bars* must divide the number of periods."""
     found = {name: ([0] * bars, [0] * bars) for name in names}

@@ -19,17 +19,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from psycopg import AsyncConnection, AsyncCursor
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.psycopg import Sync
-from supervisor.adapters.steps import refusal, sqlstate
+from supervisor.adapters.operation import refusal, sqlstate
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows, rows_sync, value
+from supervisor.db.sending import ask, moment
 from supervisor.db.statements import statement
-from supervisor.db.steps import ask, moment
 from supervisor.errors import InvalidSchedule, SchemaMissing
-from supervisor.model.cron import Due, Entry
+from supervisor.model.cron import CronEntry, Due
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation, Row
     from supervisor.adapters.protocols import SyncConn
-    from supervisor.adapters.steps import Row, Steps
 
 
 _REFUSED: Final = "22023"  # invalid_parameter_value
@@ -120,7 +120,7 @@ class Fired(NamedTuple):
 
 
 async def declare(
-    conn: AsyncConnection, schema: str, kinds: Sequence[str], entries: Iterable[Entry], *, ttl_s: float
+    conn: AsyncConnection, schema: str, kinds: Sequence[str], entries: Iterable[CronEntry], *, ttl_s: float
 ) -> list[str] | None:
     """Declare the kinds and entries of this supervisor. Return the names of the entries that this has changed.
 
@@ -144,7 +144,7 @@ async def open_entries(conn: AsyncConnection, schema: str, *, most: int = MOST_O
     return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=most)]
 
 
-class Plan(NamedTuple):
+class NextDue(NamedTuple):
     """When an entry is due next, or the *problem* for which that cannot be computed."""
 
     entry: Open
@@ -152,7 +152,7 @@ class Plan(NamedTuple):
     problem: str | None = None
 
 
-async def plan(conn: AsyncConnection, schema: str, plans: Iterable[Plan]) -> int:
+async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> int:
     """Store *plans*. Return how many of them were new."""
     documents = [
         {"name": one.entry.name, "revision": one.entry.revision, "next_at": _text(one.next_at), "problem": one.problem}
@@ -208,14 +208,14 @@ def counts_sync(conn: SyncConn, schema: str, *, late_s: float) -> Counts:
     return Counts(*row)
 
 
-def entries(schema: str, prefix: str | None = None, most: int | None = None) -> Steps[list[Schedule]]:
+def entries(schema: str, prefix: str | None = None, most: int | None = None) -> Operation[list[Schedule]]:
     """List the first *most* entries whose names begin with *prefix*, retired ones last. None: all."""
     return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=most)))
 
 
 def listed(conn: SyncConn, schema: str, *, prefix: str | None = None, most: int | None = None) -> list[Schedule]:
     """Do what `entries` does, on a connection of the service."""
-    return Sync(conn).run(entries(schema, prefix, most))
+    return PsycopgAdapter(conn).run(entries(schema, prefix, most))
 
 
 def read_schedules(found_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
@@ -230,7 +230,7 @@ def read_schedules(found_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
     return found
 
 
-def command(schema: str, name: str, /, **arguments: object) -> Steps[Row]:
+def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     """Send the command *name* (pause_schedule, ...) and return its row.
 
     Raises:

@@ -2,7 +2,7 @@
 --
 -- Params   prefix: only entries whose names begin with this; null: all. most: the most entries; null: all.
 -- Returns  the columns of Schedule (db/queries/schedules.py). The last one is the database's clock. Points in time are
---          returned as texts; `moment` in db/steps.py explains why.
+--          returned as texts; `moment` in db/sending.py explains why.
 select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
        s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
        to_json(s.retired_at) #>> '{}', to_json(s.next_at) #>> '{}', s.problem, s.fired, s.skipped,

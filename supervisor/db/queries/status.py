@@ -53,7 +53,7 @@ class QueueDepth:
 
 
 @dataclass(slots=True)
-class Ended:
+class EndedCounts:
     """The numbers of jobs that have ended. `at_least` has the names of the counts that are lower bounds."""
 
     dead: int = 0
@@ -161,9 +161,9 @@ def _patiently(conn: Connection, schema: str, name: str, limit: int) -> list[Row
         return None
 
 
-def ended(conn: Connection, schema: str) -> Ended:
+def ended(conn: Connection, schema: str) -> EndedCounts:
     """Count the jobs that have ended. Every count has a limit."""
-    found = Ended()
+    found = EndedCounts()
     [counts] = rows_sync(conn, schema, "ended_depths", limit=MOST_COUNTED + 1)
     for name, count in zip(("dead", "cancelled", "done"), counts, strict=True):
         setattr(found, name, min(count, MOST_COUNTED))

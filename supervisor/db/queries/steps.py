@@ -49,7 +49,7 @@ class Wait(NamedTuple):
     jobs: tuple[int, ...] | None = None
 
 
-class Waited(NamedTuple):
+class WaitAnswer(NamedTuple):
     """The answer: waiting, done, failed, or None if the run has lost its job. `jobs` are those of the step."""
 
     state: str | None
@@ -57,7 +57,7 @@ class Waited(NamedTuple):
     jobs: list[int] | None
 
 
-class Ended(NamedTuple):
+class GatheredJob(NamedTuple):
     """How a gathered job has ended. `value` is JSON text."""
 
     id: int
@@ -101,7 +101,7 @@ def stored_value(step: StoredStep) -> str | None:
     return None if step.value is None else seal(step.value)
 
 
-T = TypeVar("T", StoredStep, Waited, Ended)
+T = TypeVar("T", StoredStep, WaitAnswer, GatheredJob)
 
 
 def readable(found: T) -> T:
@@ -120,10 +120,10 @@ async def steps_of(conn: AsyncConnection[Any], schema: str, job_id: int) -> list
 
 async def wait_step(
     conn: AsyncConnection[Any], schema: str, session: int, job_id: int, token: int, wait: Wait
-) -> Waited:
+) -> WaitAnswer:
     """Let the run *job_id*, *token* wait, or learn that its wait is over. It may be sent again after a lost answer."""
     [row] = await rows(conn, schema, "wait_step", **waiting(session, job_id, token, wait))
-    return readable(Waited(*row))
+    return readable(WaitAnswer(*row))
 
 
 def waiting(session: int, job_id: int, token: int, wait: Wait) -> dict[str, object]:
@@ -132,7 +132,7 @@ def waiting(session: int, job_id: int, token: int, wait: Wait) -> dict[str, obje
     return {"session": session, "id": job_id, "claims": token, **given}
 
 
-async def gathered(conn: AsyncConnection[Any], schema: str, ids: Sequence[int]) -> list[Ended]:
+async def gathered(conn: AsyncConnection[Any], schema: str, ids: Sequence[int]) -> list[GatheredJob]:
     """How the jobs *ids* have ended, in this order."""
-    found = {row[0]: readable(Ended(*row)) for row in await rows(conn, schema, "gathered", ids=numbers(ids))}
+    found = {row[0]: readable(GatheredJob(*row)) for row in await rows(conn, schema, "gathered", ids=numbers(ids))}
     return [found[job_id] for job_id in ids]

@@ -8,14 +8,14 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from supervisor.db.steps import ask, send
+from supervisor.db.sending import ask, send
 from supervisor.runtime.sealing import key_of, open_
 
 if TYPE_CHECKING:
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
 
 
-def job(schema: str, job_id: int) -> Steps[dict[str, Any] | None]:
+def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
     """Everything that the result of a task needs, by the names of the columns. None if there is no such job.
 
     Raises CannotDecrypt.
@@ -30,7 +30,7 @@ def job(schema: str, job_id: int) -> Steps[dict[str, Any] | None]:
     return found
 
 
-def may_read(schema: str) -> Steps[bool]:
+def may_read(schema: str) -> Operation[bool]:
     """Whether the caller's role has the right to read jobs. One that may only enqueue has not."""
     [row] = yield from send(schema, "select has_table_privilege({schema_literal} || '.jobs', 'select')")
     return bool(row[0])

@@ -19,16 +19,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.adapters.steps import Statement
-from supervisor.db.queries.steps import Ended, StoredStep, Waited, noted, readable, stored_value, waiting
-from supervisor.db.queries.worker import EPOCH, ClaimedJob, Lane, Settled, finishing, numbers
-from supervisor.db.steps import array, ask, send
+from supervisor.adapters.operation import Statement
+from supervisor.db.queries.steps import GatheredJob, StoredStep, WaitAnswer, noted, readable, stored_value, waiting
+from supervisor.db.queries.worker import EPOCH, ClaimedJob, Lane, SettledJob, finishing, numbers
+from supervisor.db.sending import array, ask, send
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from supervisor.adapters import Adapter
-    from supervisor.adapters.steps import Rows, Steps
+    from supervisor.adapters.operation import Operation, Rows
     from supervisor.db.queries.steps import StepNote, Wait
     from supervisor.db.queries.worker import Ack, Settlement
 
@@ -146,31 +146,31 @@ select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text,
 """
 
 
-def start(schema: str, session: int) -> Steps[None]:
+def start(schema: str, session: int) -> Operation[None]:
     """Open a session for the claims."""
     yield from ask(schema, "open_session", session=session, parent=None, name="test", lease_s=_LEASE_S)
 
 
-def end(schema: str, session: int) -> Steps[None]:
+def end(schema: str, session: int) -> Operation[None]:
     """Close the session. If the test commits, no session remains that looks like a running worker."""
     yield from ask(schema, "close_session", session=session)
 
 
-def bring_forward(schema: str, seconds: float, queue: str | None) -> Steps[None]:
+def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[None]:
     """Make jobs due now that would be due within *seconds*."""
     yield from send(schema, _FORWARD, seconds, queue, queue)
     yield from send(schema, _GATES_FORWARD, seconds, seconds)
     yield from send(schema, _NEEDS_FORWARD, seconds, seconds)
 
 
-def next_wait(schema: str, queue: str | None) -> Steps[float | None]:
+def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
     """Seconds until the next job goes on that waits in a step. None if that is unknown of all of them."""
     rows = yield from send(schema, _NEXT_WAIT, queue, queue)
     seconds: float | None = rows[0][0]
     return seconds
 
 
-def pass_time(schema: str, seconds: float, queue: str | None) -> Steps[float]:
+def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float]:
     """Let time pass until the next job goes on that waits in a step, but *seconds* at most.
 
     Returns how much has passed for the jobs that wait in steps; 0 if none goes on in this time.
@@ -182,7 +182,7 @@ def pass_time(schema: str, seconds: float, queue: str | None) -> Steps[float]:
     return passed
 
 
-def let_in(schema: str) -> Steps[None]:
+def let_in(schema: str) -> Operation[None]:
     """Let all jobs pass their gates that may do so now."""
     yield from send(schema, _UNPACED)
     while True:
@@ -191,13 +191,13 @@ def let_in(schema: str) -> Steps[None]:
             return
 
 
-def lanes(schema: str, queue: str | None) -> Steps[list[Lane]]:
+def lanes(schema: str, queue: str | None) -> Operation[list[Lane]]:
     """The lanes that have due jobs."""
     rows = yield from send(schema, _LANES, queue, queue)
     return [Lane(row[0], row[1]) for row in rows]
 
 
-def claim(schema: str, session: int, queue: str | None) -> Steps[ClaimedJob | None]:
+def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob | None]:
     """Claim the next due job. None if there is none."""
     yield from let_in(schema)
     found = yield from lanes(schema, queue)
@@ -235,7 +235,7 @@ def claim(schema: str, session: int, queue: str | None) -> Steps[ClaimedJob | No
     return None
 
 
-def claim_dead(schema: str, session: int, job_id: int) -> Steps[ClaimedJob | None]:
+def claim_dead(schema: str, session: int, job_id: int) -> Operation[ClaimedJob | None]:
     """Retry a dead job and claim it, whatever it would have to wait for. None if it is not dead."""
     if not (yield from ask(schema, "retry_job", ids=numbers([job_id]))):
         return None
@@ -244,13 +244,13 @@ def claim_dead(schema: str, session: int, job_id: int) -> Steps[ClaimedJob | Non
     return ClaimedJob(*row)
 
 
-def failure_of(schema: str, job_id: int) -> Steps[str | None]:
+def failure_of(schema: str, job_id: int) -> Operation[str | None]:
     """The id of the failure of a job that has failed."""
     rows = yield from send(schema, "select f.failure from {schema}.failed_job f where f.job_id = %s", job_id)
     return str(rows[0][0]) if rows else None
 
 
-def settle(schema: str, session: int, item: Settlement) -> Steps[Settled | None]:
+def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob | None]:
     """Store how a run ended. None if the session no longer holds the job."""
     outcome = item.outcome
     rows = yield from ask(
@@ -268,10 +268,10 @@ def settle(schema: str, session: int, item: Settlement) -> Steps[Settled | None]
         keep=KEEP_ALL,
         limit_s=_UNKNOWN_LIMIT_S,
     )
-    return Settled(*rows[0]) if rows else None
+    return SettledJob(*rows[0]) if rows else None
 
 
-def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Steps[bool]:
+def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Operation[bool]:
     """Acknowledge a successful run and store its result. False if the session no longer holds the job."""
     [(name, given, _)] = finishing(session, [(ack, result, kept_s)], KEEP_ALL)
     if result is not None:
@@ -280,32 +280,32 @@ def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: floa
     return bool(rows and rows[0][0])
 
 
-def note_step(schema: str, session: int, note: StepNote) -> Steps[bool]:
+def note_step(schema: str, session: int, note: StepNote) -> Operation[bool]:
     """Store one step. False if the session no longer holds the job."""
     given = noted(session, [note]) | {"vals": array([stored_value(note.step)]), "errors": array([note.error])}
     return bool((yield from ask(schema, "note_steps", **given)))
 
 
-def steps_of(schema: str, job_id: int) -> Steps[list[StoredStep]]:
+def steps_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     """The steps that a job has begun, in their order."""
     return [readable(StoredStep(*row)) for row in (yield from ask(schema, "steps_of", id=job_id))]
 
 
-def wait_step(schema: str, session: int, job_id: int, token: int, wait: Wait) -> Steps[Waited]:
+def wait_step(schema: str, session: int, job_id: int, token: int, wait: Wait) -> Operation[WaitAnswer]:
     """Let a run wait, or learn that its wait is over."""
     given = waiting(session, job_id, token, wait)
     given["until"] = None if wait.until is None else wait.until.isoformat()
     [row] = yield from ask(schema, "wait_step", **given)
-    return readable(Waited(*row))
+    return readable(WaitAnswer(*row))
 
 
-def gathered(schema: str, ids: Sequence[int]) -> Steps[list[Ended]]:
+def gathered(schema: str, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
     """How the jobs *ids* have ended, in this order."""
-    found = {row[0]: readable(Ended(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
+    found = {row[0]: readable(GatheredJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
     return [found[job_id] for job_id in ids]
 
 
-def guard(adapter: Adapter) -> Steps[bool]:
+def guard(adapter: Adapter) -> Operation[bool]:
     """Set a savepoint, so that errors of a handler in this transaction can be undone.
 
     Returns False if the caller has no transaction. Then there is no savepoint.
@@ -316,13 +316,13 @@ def guard(adapter: Adapter) -> Steps[bool]:
     return True
 
 
-def guard_again(adapter: Adapter) -> Steps[None]:
+def guard_again(adapter: Adapter) -> Operation[None]:
     """Set the savepoint anew: what was written up to now stays, whatever the handler does later."""
     if adapter.in_transaction:
         yield Statement("savepoint supervisor_run")
 
 
-def unguard() -> Steps[bool]:
+def unguard() -> Operation[bool]:
     """Keep what was written since `guard`, or undo it if the transaction is aborted. Return whether it was kept."""
     try:
         yield Statement("release savepoint supervisor_run")
@@ -333,14 +333,14 @@ def unguard() -> Steps[bool]:
     return True
 
 
-def never_commit() -> Steps[None]:
+def never_commit() -> Operation[None]:
     """Begin a transaction that may write, and let its commit fail, whoever sends it."""
     yield Statement("set transaction read write")
     yield Statement(_NEVER_COMMIT)
     yield Statement("insert into supervisor_rehearsal values (1), (1)")
 
 
-def begin_trial(adapter: Adapter) -> Steps[bool]:
+def begin_trial(adapter: Adapter) -> Operation[bool]:
     """Note the state of the database for `undo_trial`. False if the caller has no transaction, so all writes stay."""
     if not adapter.in_transaction:
         return False
@@ -348,17 +348,17 @@ def begin_trial(adapter: Adapter) -> Steps[bool]:
     return True
 
 
-def undo_trial() -> Steps[None]:
+def undo_trial() -> Operation[None]:
     """Undo what was written since `begin_trial`."""
     yield Statement("rollback to savepoint supervisor_trial")
     yield Statement("release savepoint supervisor_trial")
 
 
-def forget_signals(schema: str, names: Iterable[str]) -> Steps[None]:
+def forget_signals(schema: str, names: Iterable[str]) -> Operation[None]:
     """Forget that signals of these names were sent."""
     yield from send(schema, "delete from {schema}.signal s where s.name = any (%s::text[])", array(names))
 
 
-def listed(schema: str) -> Steps[Rows]:
+def listed(schema: str) -> Operation[Rows]:
     """Every job that is queued or running. Each row has the fields of EnqueuedJob (testing/assertions.py), in order."""
     return (yield from send(schema, _LISTED))

@@ -104,14 +104,14 @@ class Ack(NamedTuple):
     tid: str = ""
 
 
-class Backlog(NamedTuple):
+class UnfinishedLane(NamedTuple):
     """A lane in which a claim left jobs: its position in the next call, and the database's time of that claim."""
 
     position: int
     since: float
 
 
-class Answer(NamedTuple):
+class WorkAnswer(NamedTuple):
     """The answer of one call of `work`."""
 
     jobs: list[ClaimedJob]
@@ -138,7 +138,7 @@ class Settlement:
     cap_s: float = 3600.0
 
 
-class Settled(NamedTuple):
+class SettledJob(NamedTuple):
     """The new status of one settled job. due_in_s is None unless the job is queued again."""
 
     id: int
@@ -186,8 +186,8 @@ async def work(
     slots: int | None = None,
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = None,
-    backlog: Backlog | None = None,
-) -> Answer:
+    backlog: UnfinishedLane | None = None,
+) -> WorkAnswer:
     """Acknowledge *acks* and claim up to *limit* due jobs of *lanes*, the best lane first.
 
     Any number of workers may call this at once. Each job goes to one of them. The claimed jobs are sorted by lane, and
@@ -249,7 +249,7 @@ async def work(
         position - 1: Mark(at, id_)
         for position, at, id_ in zip(marked["lanes"], marked["at"], marked["ids"], strict=True)
     }
-    return Answer(
+    return WorkAnswer(
         claimed,
         new_marks,
         control["acked"],
@@ -410,7 +410,7 @@ async def settle(
     settlements: Sequence[Settlement],
     keep: int,
     unknown_limit_s: float,
-) -> list[Settled]:
+) -> list[SettledJob]:
     """End runs that did not succeed, or release jobs. If a job is missing in the answer, its lease was lost."""
     found = await rows(
         conn,
@@ -428,7 +428,7 @@ async def settle(
         keep=keep,
         limit_s=unknown_limit_s,
     )
-    return [Settled(*row) for row in found]
+    return [SettledJob(*row) for row in found]
 
 
 async def put_back(

@@ -4,8 +4,8 @@ from typing import Any
 
 from django.db import migrations, models
 
-from supervisor.django.installation import InstallSchema
 from supervisor.django.models import Job, Queue, Schedule
+from supervisor.django.schema import InstallSchema
 
 
 def _as_it_is(model: type[models.Model]) -> migrations.CreateModel:

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable
 
+from supervisor.db.queries.database_health import Slot
 from supervisor.db.queries.debezium import DebeziumState, publication
 from supervisor.db.queries.doctor import identifier, literal
-from supervisor.db.queries.health import Slot
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.runtime.formatting import count, length, size

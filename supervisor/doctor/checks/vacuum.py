@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from datetime import UTC, datetime
 
+from supervisor.db.queries.database_health import HolderKind, SnapshotHolder
 from supervisor.db.queries.doctor import identifier, literal
-from supervisor.db.queries.health import Holder, HolderKind
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.runtime.formatting import count, length
@@ -54,7 +54,7 @@ async def horizon(context: Context) -> Iterable[Verdict]:
     return found or [ok("nothing has held back vacuum for long")]
 
 
-def _judge(holder: Holder, context: Context) -> Verdict | None:
+def _judge(holder: SnapshotHolder, context: Context) -> Verdict | None:
     if holder.age_s is None:
         # A slot does not show since when it holds back vacuum, nor does a session that this role may not see.
         if holder.kind is HolderKind.SLOT and (holder.xids or 0) > 0:

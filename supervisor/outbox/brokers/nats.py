@@ -30,7 +30,7 @@ from nats.aio.msg import Msg
 
 from supervisor.db.connections.link import first_line
 from supervisor.model.new_event import RESERVED_RULE, is_reserved
-from supervisor.outbox.brokers.nats_connection import ERRORS, Connection, NoAnswer, NotAllowed
+from supervisor.outbox.brokers.nats_connection import ERRORS, NatsConnection, NoAnswer, NotAllowed
 from supervisor.outbox.brokers.nats_subscriber import NatsSubscriber
 from supervisor.outbox.driver import Address
 from supervisor.outbox.event import Event, EventRefused, TopicDown
@@ -58,7 +58,7 @@ class NatsPublisher:
     """Publishes to JetStream, any number at a time over one connection."""
 
     def __init__(self, address: Address, source: str) -> None:
-        self._connection = Connection(address, self._fail_all, self._refuse)
+        self._connection = NatsConnection(address, self._fail_all, self._refuse)
         self._source = source
         self._inbox = ""
         self._numbers = itertools.count()

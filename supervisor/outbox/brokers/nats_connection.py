@@ -41,7 +41,7 @@ class NotAllowed(NoAnswer):
     """The user may not make this request, so it is unknown whether JetStream works."""
 
 
-class Connection:
+class NatsConnection:
     """A connection to the servers of one address. The client must not reconnect by itself, because that hides outages.
 
     Args:

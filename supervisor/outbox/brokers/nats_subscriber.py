@@ -28,7 +28,7 @@ from nats.js.client import JetStreamContext
 
 from supervisor.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
-from supervisor.outbox.brokers.nats_connection import API_S, ERRORS, Connection, NoAnswer
+from supervisor.outbox.brokers.nats_connection import API_S, ERRORS, NatsConnection, NoAnswer
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, TopicDown
 
@@ -53,7 +53,7 @@ class NatsSubscriber:
         for topic in topics:
             if not _FILTER.fullmatch(topic):
                 raise BrokerRefused("SUPERVISOR_CONSUME", f"{topic!r} is not a valid subject")
-        self._connection = Connection(address)
+        self._connection = NatsConnection(address)
         self._topics = topics
         self._consumer = consumer
         self._pulls: dict[Place, Pull] = {}

@@ -61,7 +61,7 @@ _ERRORS: Final = (AMQPError, ChannelInvalidStateError, OSError, TimeoutError, as
 _TOO_BIG: Final = re.compile(r"message size \d+ .*?larger than (?:configured )?max size (\d+)")
 
 
-class Connection:
+class RabbitConnection:
     """A connection and one channel. It does not use the client's robust connection, because that hides outages."""
 
     def __init__(self, address: Address) -> None:
@@ -150,7 +150,7 @@ class RabbitPublisher:
     """Publishes over one channel, any number of events at a time."""
 
     def __init__(self, address: Address, source: str) -> None:
-        self._connection = Connection(address)
+        self._connection = RabbitConnection(address)
         self._source = source
         self._most: int | None = None
         """The server's largest message size; None until an error has shown it."""
@@ -243,7 +243,7 @@ class RabbitSubscriber:
     """Consumes one durable queue that is bound to the exchange, or the queues that the topics name."""
 
     def __init__(self, address: Address, topics: Sequence[str], consumer: str) -> None:
-        self._connection = Connection(address)
+        self._connection = RabbitConnection(address)
         exchange = self._connection.exchange_name
         self._queues: dict[str, Sequence[str]] = {consumer: topics} if exchange else dict.fromkeys(topics, ())
         for name in self._queues:

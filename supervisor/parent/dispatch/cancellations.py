@@ -23,11 +23,11 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.wire.messages import CancelJob
-from supervisor.wire.scoreboard import Entry, Phase
+from supervisor.wire.scoreboard import Phase, ScoreboardEntry
 
 _LOOK_EVERY_S: Final = 0.1
 _MOST: Final = 1000
@@ -118,7 +118,7 @@ class Cancellations:
 
     def _kill(self, worker: WorkerProcess, job_id: int, token: int) -> None:
         entry = _held(worker, job_id, token)
-        if entry is None or worker.state is State.KILLED:
+        if entry is None or worker.state is ProcessState.KILLED:
             del self._doomed[job_id, token]
             return
         if entry.phase is not Phase.STARTED:
@@ -138,7 +138,7 @@ class Cancellations:
         worker.kill("cancel")
 
 
-def _held(worker: WorkerProcess, job_id: int, token: int) -> Entry | None:
+def _held(worker: WorkerProcess, job_id: int, token: int) -> ScoreboardEntry | None:
     """Return the run's entry on the worker's scoreboard, or None if its handler has returned."""
     for entry in worker.snapshot().entries:
         if (entry.job_id, entry.token) == (job_id, token):

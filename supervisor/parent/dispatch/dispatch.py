@@ -32,7 +32,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
-from supervisor.wire.messages import Foreign, HandBack, Hungry, Needs, Ready, Wake
+from supervisor.wire.messages import Foreign, HandBack, Hungry, NeedStates, Ready, Wake
 
 
 class Dispatch:
@@ -186,7 +186,7 @@ class Dispatch:
         if needs != self._needs:
             self._needs = dict(needs)
             for worker in self._workers.fleet.living():
-                worker.tell(Needs(self._needs))
+                worker.tell(NeedStates(self._needs))
 
     # ---- messages from workers
 
@@ -194,7 +194,7 @@ class Dispatch:
         self._common.kinds.declare(message.declared)
         self._common.idle.work()
         if self._needs:
-            worker.tell(Needs(self._needs))
+            worker.tell(NeedStates(self._needs))
         if self._common.kinds.known:
             worker.tell(Foreign(self._common.kinds.foreign))
             self._let_claim(worker)

@@ -65,6 +65,6 @@ class KnownLanes:
 
 def _message(lanes: Iterable[tuple[Lane, Mark]], gone: Iterable[Lane]) -> messages.Lanes:
     return messages.Lanes(
-        tuple(messages.Mark(lane.queue, lane.priority, epoch_us(mark.at), mark.id) for lane, mark in lanes),
-        tuple(messages.Lane(lane.queue, lane.priority) for lane in gone),
+        tuple(messages.LaneStart(lane.queue, lane.priority, epoch_us(mark.at), mark.id) for lane, mark in lanes),
+        tuple(messages.LaneName(lane.queue, lane.priority) for lane in gone),
     )

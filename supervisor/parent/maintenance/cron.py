@@ -27,10 +27,10 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import MOST_OPEN, Fired, Open, Plan
+from supervisor.db.queries.schedules import MOST_OPEN, Fired, NextDue, Open
 from supervisor.errors import InvalidSchedule
 from supervisor.metrics import bounded_label, metrics
-from supervisor.model.cron import Due, Entry, Timetable
+from supervisor.model.cron import CronEntry, Due, Timetable
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -47,7 +47,7 @@ _TOGETHER: Final = 100  # so many entries share a statement
 log = get_logger("cron")
 
 
-class Cron:
+class CronRunner:
     """Fires the entries for one supervisor."""
 
     def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff) -> None:
@@ -58,14 +58,14 @@ class Cron:
         self._periodic = periodic
         self._idle = idle
         self._kinds: tuple[str, ...] = ()
-        self._entries: tuple[Entry, ...] = ()
+        self._entries: tuple[CronEntry, ...] = ()
         self._declare_at = 0.0
         self._now = asyncio.Event()
         self._wait_s = _LOOK_WITHOUT_ENTRIES_S
         self._any = self._without_entries = False
         self._repeats = LogThrottle(_TELL_AGAIN_S)
 
-    def declare(self, kinds: Sequence[str], entries: Sequence[Entry]) -> None:
+    def declare(self, kinds: Sequence[str], entries: Sequence[CronEntry]) -> None:
         """Take over the kinds and entries of the workers."""
         if (self._kinds, self._entries) != (tuple(kinds), tuple(entries)):
             self._kinds, self._entries = tuple(kinds), tuple(entries)
@@ -136,7 +136,7 @@ class Cron:
     async def _fire(self, entries: Sequence[Open]) -> None:
         # Thousands of ticks may have been missed, so this does not run on the loop.
         found = await asyncio.to_thread(lambda: [(entry, _due(entry)) for entry in entries])
-        broken = [Plan(entry, None, due) for entry, due in found if isinstance(due, str)]
+        broken = [NextDue(entry, None, due) for entry, due in found if isinstance(due, str)]
         if broken:
             for plan in broken:
                 self._say_broken(plan.entry, plan.problem or "")
@@ -198,13 +198,13 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
     yield from ([entry] for entry in entries if entry.keyed and entry.next_at is not None)
 
 
-def _planned(entry: Open) -> Plan:
+def _planned(entry: Open) -> NextDue:
     """When *entry* is due next, or why that cannot be computed."""
     try:
         next_at = _timetable(entry.cron, entry.tz).after(entry.now)
     except InvalidSchedule as error:
-        return Plan(entry, None, f"{error.field}: {error.reason}")
-    return Plan(entry, next_at, "cron: never comes true within fifty years" if next_at is None else None)
+        return NextDue(entry, None, f"{error.field}: {error.reason}")
+    return NextDue(entry, next_at, "cron: never comes true within fifty years" if next_at is None else None)
 
 
 def _due(entry: Open) -> Due | str:

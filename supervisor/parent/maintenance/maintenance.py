@@ -14,7 +14,7 @@ from typing import Final
 
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
-from supervisor.parent.maintenance.cron import Cron
+from supervisor.parent.maintenance.cron import CronRunner
 from supervisor.parent.maintenance.gates import Gatekeeper
 from supervisor.parent.maintenance.reindex import Reindexer
 from supervisor.parent.maintenance.sweeper import Sweeper
@@ -48,7 +48,7 @@ class Maintenance:
             apart=periodic.run,
         )
         self._gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
-        self._cron = Cron(links, settings, periodic=periodic, idle=idle)
+        self._cron = CronRunner(links, settings, periodic=periodic, idle=idle)
         self._vacuum = Vacuum(
             links,
             lambda: common.new_link("pg-supervisor vacuum", statement_timeout_s=TIMEOUT_S),

@@ -20,7 +20,7 @@ Always true: a drain does not wait for a rebuild but ends it. At most one rebuil
 our own tables are touched, and only leftovers that are named after one of them.
 
 Elsewhere: what is done with that connection (reindex_turn.py); when an index may be tried (reindex_policy.py); the
-statements (db/queries/reindex.py); how the waste is estimated (db/queries/health.sql).
+statements (db/queries/reindex.py); how the waste is estimated (db/queries/database_health.sql).
 """
 
 import asyncio
@@ -32,12 +32,12 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import reindex as reindex_sql
-from supervisor.db.queries.health import Index
+from supervisor.db.queries.database_health import IndexFigures
 from supervisor.db.queries.reindex import Past
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.idle import IdleBackoff
-from supervisor.parent.maintenance.reindex_turn import GaveWay, Hindered, Limits, Refused, ReindexTurn
+from supervisor.parent.maintenance.reindex_turn import GaveWay, Hindered, RebuildLimits, RebuildRefused, ReindexTurn
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
@@ -74,7 +74,7 @@ class Reindexer:
         *,
         periodic: Periodic,
         idle: IdleBackoff,
-        limits: Limits | None = None,
+        limits: RebuildLimits | None = None,
     ) -> None:
         self._link = link
         self._schema = settings.schema_
@@ -85,7 +85,7 @@ class Reindexer:
         self._every_s = settings.watch_every_s * EVERY
         self._periodic = periodic
         self._idle = idle
-        self._limits = limits or Limits()
+        self._limits = limits or RebuildLimits()
         self._soon = asyncio.Event()
         self._stopped = False
         self._looking: asyncio.Task[bool] | None = None
@@ -139,7 +139,7 @@ class Reindexer:
                 "set SUPERVISOR_LISTEN_DATABASE_URL to a direct address",
                 None,
             )
-        except Refused as refused:
+        except RebuildRefused as refused:
             self._refuse(refused.reason, refused.remedy, refused.table)
         except Hindered as hindered:
             self._log_wait(hindered)
@@ -158,7 +158,7 @@ class Reindexer:
 
     async def _wanted(
         self, conn: ServiceConnection
-    ) -> tuple[list[tuple[Index, str]], tuple[Index, Past | None] | None]:
+    ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, Past | None] | None]:
         """Return what earlier rebuilds left behind, and the index to rebuild: the one that wastes most of those that
         may be tried."""
         found = await reindex_sql.state(conn, self._schema)

@@ -11,7 +11,7 @@ Elsewhere: the rebuild itself (reindex.py).
 
 from typing import Final
 
-from supervisor.db.queries.health import Index
+from supervisor.db.queries.database_health import IndexFigures
 from supervisor.db.queries.reindex import Obstacle, Past, Rights
 from supervisor.runtime.formatting import size
 
@@ -30,7 +30,7 @@ def hinders(one: Obstacle, old_s: float, unknown: set[str]) -> bool:
     return one.key in unknown if one.age_s is None else one.age_s >= old_s
 
 
-def problem(found: Rights, index: Index, schema: str, *, drops: bool) -> tuple[str, str] | None:
+def problem(found: Rights, index: IndexFigures, schema: str, *, drops: bool) -> tuple[str, str] | None:
     """Return why this role cannot rebuild the index on this server, and the remedy; None if it can."""
     if found.standby:
         return "this server is a standby", "set SUPERVISOR_DATABASE_URL to the primary"

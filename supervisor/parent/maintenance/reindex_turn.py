@@ -19,7 +19,7 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import reindex as reindex_sql
-from supervisor.db.queries.health import Index
+from supervisor.db.queries.database_health import IndexFigures
 from supervisor.db.queries.reindex import Obstacle, Past
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
@@ -33,7 +33,7 @@ log = get_logger("rebuild")
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class RebuildLimits:
     """How careful a rebuild is.
 
     Attributes:
@@ -51,7 +51,7 @@ class Limits:
     work_s: float = 300.0
 
 
-class Refused(Exception):
+class RebuildRefused(Exception):
     """This role or this server cannot rebuild the index."""
 
     def __init__(self, reason: str, remedy: str, table: str) -> None:
@@ -74,19 +74,19 @@ class GaveWay(Exception):
 class ReindexTurn:
     """One turn. *conn* is the connection of the rebuild, and *link* is for everything else."""
 
-    def __init__(self, conn: ServiceConnection, link: Caller, schema: str, limits: Limits) -> None:
+    def __init__(self, conn: ServiceConnection, link: Caller, schema: str, limits: RebuildLimits) -> None:
         self.conn = conn
         self._link = link
         self._schema = schema
         self._limits = limits
 
-    async def clear(self, index: Index) -> None:
+    async def clear(self, index: IndexFigures) -> None:
         """Drop what a failed rebuild left behind, since each insert has to write it. Raises what `reindex_sql` does."""
         await self._begin(index, drops=True)
         await self._minding(index, reindex_sql.drop(self.conn, self._schema, index.name))
         log.info("rebuild.cleared", index=index.name, bytes=index.bytes, reason="a failed rebuild had left it behind")
 
-    async def rebuild(self, index: Index, before: Past | None) -> None:
+    async def rebuild(self, index: IndexFigures, before: Past | None) -> None:
         """Rebuild *index*, whose last rebuild was *before*.
 
         Raises:
@@ -116,11 +116,11 @@ class ReindexTurn:
             again_after_s=round(wait_s),
         )
 
-    async def _begin(self, index: Index, *, drops: bool) -> None:
+    async def _begin(self, index: IndexFigures, *, drops: bool) -> None:
         """Check that the work is allowed, and wait until nothing hinders it. Raises Refused or Hindered."""
         found = await reindex_sql.rights(self.conn, self._schema, index.table)
         if found is not None and (why := problem(found, index, self._schema, drops=drops)) is not None:
-            raise Refused(*why, index.table)
+            raise RebuildRefused(*why, index.table)
         limits = self._limits
         until = time.monotonic() + limits.patience_s
         unknown: set[str] | None = None
@@ -136,7 +136,7 @@ class ReindexTurn:
                 raise Hindered(index.name, obstacle)
             await asyncio.sleep(limits.step_s)
 
-    async def _minding(self, index: Index, work: Awaitable[T]) -> T:
+    async def _minding(self, index: IndexFigures, work: Awaitable[T]) -> T:
         """Await *work*. If another session waits for its locks, cancel it and raise GaveWay."""
         pid = self.conn.info.backend_pid
         doing = asyncio.ensure_future(work)
@@ -152,7 +152,7 @@ class ReindexTurn:
                 await asyncio.wait({doing})
 
     async def _note(
-        self, index: Index, outcome: str, wait_s: float, *, after: int | None = None, reason: str | None = None
+        self, index: IndexFigures, outcome: str, wait_s: float, *, after: int | None = None, reason: str | None = None
     ) -> None:
         await self._link.call(
             lambda conn: reindex_sql.note(

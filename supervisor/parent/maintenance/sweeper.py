@@ -273,7 +273,7 @@ class Sweeper:
             bool(ageing_s) and (aged or published > Mark()) and mark_s >= epoch_us(published.at) / 1e6 + ageing_s / 10
         )
 
-    def _ranges(self, water: parent_sql.LowWater, now: float, full: bool) -> list[parent_sql.Range]:
+    def _ranges(self, water: parent_sql.LowWater, now: float, full: bool) -> list[parent_sql.SweepRange]:
         """Return what to sweep of one lane, and remember its mark for the next ticks.
 
         No job is ever moved ahead of the clock. If the clock was set back, older marks lie in the future, and a job
@@ -287,11 +287,11 @@ class Sweeper:
             past.popleft()
         ranges = []
         if lo < mark:
-            ranges.append(parent_sql.Range(water.lane, lo, mark, _just_after(mark)))
+            ranges.append(parent_sql.SweepRange(water.lane, lo, mark, _just_after(mark)))
         if full:
             # Above the mark no job is out of sight, but a closed session may still hold some. The range ends where the
             # jobs at gates begin, because no worker can have claimed these.
-            ranges.append(parent_sql.Range(water.lane, mark, Mark(PARKED_AT, 0), None))
+            ranges.append(parent_sql.SweepRange(water.lane, mark, Mark(PARKED_AT, 0), None))
         return ranges
 
     async def _retention(self) -> None:

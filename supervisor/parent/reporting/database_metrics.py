@@ -3,8 +3,8 @@
 Queues that neither handlers nor settings name are combined as "other". Their numbers are added, and of their ages the
 greatest counts. A figure that the database could not give is missing and not zero.
 
-Elsewhere: the figures (db/queries/health.py); the gauges and what they mean (metrics/gauges.py); those of the outbox
-(outbox/outbox_metrics.py).
+Elsewhere: the figures (db/queries/database_health.py); the gauges and what they mean (metrics/gauges.py); those of the
+outbox (outbox/outbox_metrics.py).
 """
 
 import math
@@ -12,10 +12,10 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final
 
+from supervisor.db.queries.database_health import Depths, HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gates
-from supervisor.db.queries.health import Depths, Holder, HolderKind, TableHealth
 from supervisor.db.queries.needs import Need
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.schedules import Counts
@@ -197,7 +197,7 @@ def of_tables(health: TableHealth) -> Values:
     }
 
 
-def _ages(holders: Iterable[Holder]) -> dict[tuple[str, ...], float]:
+def _ages(holders: Iterable[SnapshotHolder]) -> dict[tuple[str, ...], float]:
     """Return the age of the oldest snapshot by owner. An owner is missing if the ages of its snapshots are unknown."""
     ages: dict[tuple[str, ...], float] = {}
     for owner in _OWNERS:

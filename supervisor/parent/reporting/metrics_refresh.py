@@ -9,7 +9,7 @@ refresh goes on growing.
 
 Always true: a slow query here delays neither a renewal nor a poll.
 
-Elsewhere: the figures (db/queries/health.py); how they are shown (database_metrics.py, metrics/gauges.py).
+Elsewhere: the figures (db/queries/database_health.py); how they are shown (database_metrics.py, metrics/gauges.py).
 """
 
 import asyncio
@@ -20,10 +20,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import failures as failures_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import health as health_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries import queues as queues_sql

@@ -33,7 +33,7 @@ from dataclasses import dataclass
 
 from supervisor.db.queries.worker import Settlement
 from supervisor.model.outcome import Outcome
-from supervisor.wire.scoreboard import Entry, Phase, Snapshot
+from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Death:
     trace: str = ""
 
 
-def judge(board: Snapshot, death: Death, *, base_s: float, cap_s: float) -> list[Settlement]:
+def judge(board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float) -> list[Settlement]:
     """Return one settlement for each job that the worker held."""
     # Two runs of one job count as one suspect. The first of them had lost its lease.
     started = list({entry.job_id: entry for entry in board.entries if entry.phase is Phase.STARTED}.values())
@@ -61,7 +61,7 @@ def judge(board: Snapshot, death: Death, *, base_s: float, cap_s: float) -> list
     ]
 
 
-def _outcome(entry: Entry, started: list[Entry], death: Death) -> Outcome:
+def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Death) -> Outcome:
     if entry.phase is Phase.RETURNED and entry.event == "done" and entry.reason == "result":
         return Outcome("released", reason="result_lost")
     if entry.phase is Phase.RETURNED:
@@ -86,8 +86,8 @@ def _outcome(entry: Entry, started: list[Entry], death: Death) -> Outcome:
 
 
 def uncounted(
-    board: Snapshot, settlements: Sequence[Settlement], became: Mapping[int, str], *, live: bool, begun: int
-) -> tuple[list[tuple[Entry, str]], list[Entry]]:
+    board: ScoreboardSnapshot, settlements: Sequence[Settlement], became: Mapping[int, str], *, live: bool, begun: int
+) -> tuple[list[tuple[ScoreboardEntry, str]], list[ScoreboardEntry]]:
     """Return the runs that are stored but missing in the dead worker's metrics, each with its outcome, and the released
     ones.
 
@@ -106,9 +106,9 @@ def uncounted(
     # The database answers by job. If a job had several runs, only the latest had a lease, and the answer is about it.
     events = {item.id: item.outcome.event for item in sorted(settlements, key=lambda item: item.token)}
     latest = {entry.job_id: entry for entry in sorted(board.entries, key=lambda entry: entry.token)}
-    ended: list[tuple[Entry, str]] = []
-    stored: list[tuple[Entry, str]] = []
-    released: list[Entry] = []
+    ended: list[tuple[ScoreboardEntry, str]] = []
+    stored: list[tuple[ScoreboardEntry, str]] = []
+    released: list[ScoreboardEntry] = []
     for entry in board.entries:
         if latest[entry.job_id] is not entry:
             continue

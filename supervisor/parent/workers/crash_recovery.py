@@ -25,7 +25,7 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Connection, Settled, Settlement
+from supervisor.db.queries.worker import Connection, SettledJob, Settlement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
 from supervisor.model.outcome import Outcome
@@ -33,7 +33,7 @@ from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncoun
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Phase, Snapshot
+from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
 from supervisor.wire.scoreboard_layout import NAMED
 from supervisor.worker.result_writer import keep_level
 
@@ -92,7 +92,7 @@ class CrashRecovery:
             return False
         return True
 
-    async def run(self, worker: WorkerProcess, board: Snapshot, death: Death) -> None:
+    async def run(self, worker: WorkerProcess, board: ScoreboardSnapshot, death: Death) -> None:
         """Put back the jobs of a dead worker. Returns when the database has stored this."""
         self._under_way += 1
         self._done.clear()
@@ -103,7 +103,7 @@ class CrashRecovery:
         settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
             moved, live, finished = await self._store(worker.slot, board, settlements)
-            moved += [Settled(job_id, "done", None) for job_id, _ in finished]
+            moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
             settlements = [
                 replace(one, outcome=Outcome.done()) if (one.id, one.token) in finished else one for one in settlements
             ]
@@ -130,8 +130,8 @@ class CrashRecovery:
             worker.close()
 
     async def _store(
-        self, slot: int, board: Snapshot, settlements: list[Settlement]
-    ) -> tuple[list[Settled], bool, set[tuple[int, int]]]:
+        self, slot: int, board: ScoreboardSnapshot, settlements: list[Settlement]
+    ) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
         """Store the settlements and close the worker's sessions.
 
         Returns:
@@ -141,7 +141,7 @@ class CrashRecovery:
         settings = self._settings
         sessions = [session for session in (board.session, board.next_session) if session]
 
-        async def apply(conn: Connection) -> tuple[list[Settled], bool, set[tuple[int, int]]]:
+        async def apply(conn: Connection) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
             moved = []
             # This also locks the sessions against the reaper, which would charge jobs without knowing what ran.
             live = await worker_sql.renew(conn, settings.schema_, sessions=sessions, lease_s=settings.lease_s)
@@ -179,9 +179,9 @@ class CrashRecovery:
     def _count(
         self,
         worker: WorkerProcess,
-        board: Snapshot,
+        board: ScoreboardSnapshot,
         settlements: list[Settlement],
-        moved: list[Settled],
+        moved: list[SettledJob],
         *,
         live: bool,
         begun: int,
@@ -199,7 +199,7 @@ class CrashRecovery:
             # Another supervisor reaped the session first, so these settlements changed nothing.
             numbers.leases_lost.inc(len(settlements) - len(moved))
 
-    def _announce(self, board: Snapshot, settlements: list[Settlement], moved: list[Settled]) -> None:
+    def _announce(self, board: ScoreboardSnapshot, settlements: list[Settlement], moved: list[SettledJob]) -> None:
         """Announce when the jobs that were queued again are due."""
         events = {one.id: one.outcome.event for one in sorted(settlements, key=lambda one: one.token)}
         suspects = {entry.job_id for entry in board.entries if entry.suspect}

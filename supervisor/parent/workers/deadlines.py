@@ -15,7 +15,7 @@ from typing import Final
 from supervisor.metrics import metrics
 from supervisor.parent.workers.slots import WorkerSlots
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Glance
@@ -61,7 +61,7 @@ class Deadlines:
 
     def _overdue(self, worker: WorkerProcess, glance: Glance) -> None:
         overdue = worker.board.overdue(to_ns(time.monotonic()), glance.started)
-        if not overdue or worker.state is State.KILLED:
+        if not overdue or worker.state is ProcessState.KILLED:
             return
         for entry in overdue:
             worker.board.mark_killed(entry.index)

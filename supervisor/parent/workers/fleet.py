@@ -35,7 +35,7 @@ from supervisor.parent.workers.recycling import Recycling
 from supervisor.parent.workers.restarts import RestartBudget
 from supervisor.parent.workers.stuck_workers import StuckWorkers
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import Happened, Restart, State, restart
+from supervisor.parent.workers.worker_states import Happened, ProcessState, Restart, restart
 from supervisor.runtime import exit_codes
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import remaining
@@ -131,11 +131,11 @@ class Fleet:
 
     def ready(self) -> list[WorkerProcess]:
         """Return the workers that take jobs."""
-        return [worker for worker in self._workers.values() if worker.state is State.READY]
+        return [worker for worker in self._workers.values() if worker.state is ProcessState.READY]
 
     def expecting(self) -> bool:
         """Return whether a worker is being started."""
-        return self._spawning > 0 or any(worker.state is State.STARTING for worker in self._workers.values())
+        return self._spawning > 0 or any(worker.state is ProcessState.STARTING for worker in self._workers.values())
 
     @property
     def fork_server_pid(self) -> int | None:
@@ -144,7 +144,7 @@ class Fleet:
 
     def states(self) -> dict[str, int]:
         """Return how many workers are in each state."""
-        counts = {str(state): 0 for state in State if state is not State.EXITED}
+        counts = {str(state): 0 for state in ProcessState if state is not ProcessState.EXITED}
         for worker in self.living():
             counts[worker.state] += 1
         return counts
@@ -267,7 +267,7 @@ class Fleet:
         orderly = board.state is WorkerState.DRAINED or (
             code == exit_codes.CONFIG and board.state is WorkerState.STARTING
         )
-        caused = worker.caused if orderly or worker.state is State.KILLED else None
+        caused = worker.caused if orderly or worker.state is ProcessState.KILLED else None
         if orderly and caused is None:
             # The worker got a signal from outside and drained, or its own code failed.
             caused = "drain" if code in (exit_codes.OK, exit_codes.CUT) else "fault"
@@ -341,7 +341,7 @@ class Fleet:
                     worker.drain(sent, reason)
             if remaining(sent + KILL_AFTER_DRAIN_S) <= 0:
                 for worker in self.living():
-                    if worker.state is State.KILLED:
+                    if worker.state is ProcessState.KILLED:
                         continue
                     log.error(
                         "worker.killed",

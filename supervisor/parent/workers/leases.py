@@ -41,7 +41,7 @@ _SUSPENDED_S: Final = 0.1
 log = get_logger("leases")
 
 
-class Holder(Protocol):
+class LeaseHolder(Protocol):
     """A worker with leases."""
 
     @property
@@ -69,8 +69,8 @@ class Leases:
         link: Caller,
         settings: Settings,
         *,
-        holders: Callable[[], Iterable[Holder]],
-        on_closed: Callable[[Holder, int], None],
+        holders: Callable[[], Iterable[LeaseHolder]],
+        on_closed: Callable[[LeaseHolder, int], None],
         on_fenced: Callable[[bool], None],
     ) -> None:
         self._link = link

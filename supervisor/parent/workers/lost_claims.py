@@ -23,7 +23,7 @@ from supervisor.db.queries.worker import Lane, Mark
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Snapshot
+from supervisor.wire.scoreboard import ScoreboardSnapshot
 
 _KEPT_S: Final = 60.0
 _SWEPT_S: Final = 300.0  # within this time, the sweeps of a running supervisor meet each job several times
@@ -59,7 +59,7 @@ class LostClaims:
             self._next_s = now + _KEPT_S
             self._before, self._lately = self._lately or dict(lanes), dict(lanes)
 
-    def gone(self, worker: WorkerProcess, board: Snapshot) -> None:
+    def gone(self, worker: WorkerProcess, board: ScoreboardSnapshot) -> None:
         """Note that a worker has gone. If it waited for an answer or changed its session, it may have left leased
         jobs."""
         moved = bool(board.next_session) or board.session != worker.session

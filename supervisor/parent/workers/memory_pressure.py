@@ -26,7 +26,7 @@ from typing import Final
 from supervisor.parent.workers.cgroup import Memory, memory
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import LogThrottle, get_logger
 
 _MIB: Final = 2**20
@@ -85,7 +85,7 @@ class MemoryWatch:
         for worker in workers:
             beneath = _beneath(worker.pid, started)
             size = sum(_resident(pid) for pid in (worker.pid, *beneath))
-            if worker.state is State.KILLED:
+            if worker.state is ProcessState.KILLED:
                 ending += size
             elif worker.birth_rss:
                 grown.append((size - worker.birth_rss, worker, beneath))

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from supervisor.metrics import metrics
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
@@ -95,7 +95,7 @@ class Recycling:
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """
-        if worker.state is State.KILLED or remaining(self._leaves_by + KILL_AFTER_DRAIN_S) > 0:
+        if worker.state is ProcessState.KILLED or remaining(self._leaves_by + KILL_AFTER_DRAIN_S) > 0:
             return
         running = worker.snapshot().runs_named()
         metrics().errors.labels("recycle").inc()

@@ -10,7 +10,7 @@ this input ends, the process knows that the parent is gone (wire/handover.py).
 
 Always true: the workers go on, whatever happens to this process. It holds no lease and no job.
 
-Elsewhere: what it does (dashboard/server.py, outbox/process.py); the rules for restarts (worker_states.py).
+Elsewhere: what it does (dashboard/http_server.py, outbox/process.py); the rules for restarts (worker_states.py).
 """
 
 import asyncio

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
@@ -43,7 +43,7 @@ log = get_logger("fleet")
 class _Stay:
     """How long a worker has been in a state."""
 
-    state: State
+    state: ProcessState
     hook: Starting | None
     since: float
     logged: bool = False
@@ -69,7 +69,7 @@ class StuckWorkers:
             stay = self._stays.get(worker)
             if stay is None or stay.state is not state or stay.hook is not worker.start_hook:
                 stay = _Stay(state, worker.start_hook, now)
-            if idle > _STOPPED_S or (database_away and state is not State.KILLED):
+            if idle > _STOPPED_S or (database_away and state is not ProcessState.KILLED):
                 stay.since += min(idle, now - stay.since)
             stays[worker] = stay
             self._judge(worker, stay, now - stay.since, stopping)
@@ -77,7 +77,7 @@ class StuckWorkers:
 
     def _judge(self, worker: WorkerProcess, stay: _Stay, for_s: float, stopping: bool) -> None:
         match stay.state:
-            case State.STARTING:
+            case ProcessState.STARTING:
                 limit_s, where, remedy = _start_of(worker)
                 if for_s > limit_s:
                     self._end(
@@ -99,7 +99,7 @@ class StuckWorkers:
                         reason=where,
                         did="waiting; at the limit it is killed and another one is started",
                     )
-            case State.READY:
+            case ProcessState.READY:
                 board = worker.board.read_header()
                 silent_s = min(for_s, time.monotonic() - board.tick_ns / 1e9)
                 if silent_s > STUCK_S and not worker.busy:
@@ -111,7 +111,7 @@ class StuckWorkers:
                         "its loop does not turn although it runs no job: the process is stopped or gets no CPU time",
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
-            case State.DRAINING if for_s > self._leave_s and not stopping:
+            case ProcessState.DRAINING if for_s > self._leave_s and not stopping:
                 self._end(
                     worker,
                     "drain",
@@ -120,7 +120,7 @@ class StuckWorkers:
                     "it had to leave and has not",
                     "give kinds that run for long a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
                 )
-            case State.KILLED if for_s > DIE_S:
+            case ProcessState.KILLED if for_s > DIE_S:
                 stay.since = time.monotonic()
                 self._end(
                     worker,
@@ -144,7 +144,7 @@ class StuckWorkers:
             did="killed it; another one is started",
             remedy=remedy,
         )
-        if caused == "start" and worker.state is not State.KILLED:
+        if caused == "start" and worker.state is not ProcessState.KILLED:
             worker.abort(caused)
         else:
             worker.kill(caused)
@@ -176,8 +176,11 @@ def _start_of(worker: WorkerProcess) -> tuple[float, str, str]:
     return IMPORT_S, "its handlers are not imported yet", remedy
 
 
-def _state(worker: WorkerProcess) -> State:
+def _state(worker: WorkerProcess) -> ProcessState:
     """Return the state as the parent knows it, or draining if the worker has begun to leave by itself."""
-    if worker.state is State.READY and worker.board.read_header().state in (WorkerState.DRAINING, WorkerState.DRAINED):
-        return State.DRAINING
+    if worker.state is ProcessState.READY and worker.board.read_header().state in (
+        WorkerState.DRAINING,
+        WorkerState.DRAINED,
+    ):
+        return ProcessState.DRAINING
     return worker.state

@@ -28,14 +28,14 @@ from supervisor.model.outcome import Outcome
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import VISIBLE_AFTER_S, Phase
 from supervisor.worker.result_writer import keep_level
 
 _AGAIN_S: Final = 0.5
-_GONE: Final = (State.KILLED, State.EXITED)
+_GONE: Final = (ProcessState.KILLED, ProcessState.EXITED)
 _RELEASED: Final = Outcome("released", reason="blocked")
 
 log = get_logger("parent")

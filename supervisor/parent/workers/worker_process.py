@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from supervisor.metrics import OTHER
 from supervisor.parent.workers.fork_server import Spawned
-from supervisor.parent.workers.worker_states import NEXT, Happened, State
+from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
@@ -22,13 +22,13 @@ from supervisor.wire.messages import (
     Isolate,
     Lanes,
     Message,
-    Needs,
+    NeedStates,
     Slots,
     Starting,
     Stop,
     Wake,
 )
-from supervisor.wire.scoreboard import Snapshot
+from supervisor.wire.scoreboard import ScoreboardSnapshot
 
 
 class WorkerProcess:
@@ -49,7 +49,7 @@ class WorkerProcess:
     ) -> None:
         self.slot = slot
         self.pid = spawned.pid
-        self.state = State.STARTING
+        self.state = ProcessState.STARTING
         self.born = time.monotonic()
         self.caused: str | None = None
         """Why the parent ended it, or None if it has not."""
@@ -84,7 +84,7 @@ class WorkerProcess:
     @property
     def alive(self) -> bool:
         """Whether the process exists, as far as is known."""
-        return self.state is not State.EXITED
+        return self.state is not ProcessState.EXITED
 
     @property
     def load(self) -> int:
@@ -104,11 +104,11 @@ class WorkerProcess:
         """Tell it to look for jobs."""
         self.channel.send(message)
 
-    def tell(self, message: Lanes | Foreign | CancelJob | Isolate | HandBack | Needs | Slots) -> None:
+    def tell(self, message: Lanes | Foreign | CancelJob | Isolate | HandBack | NeedStates | Slots) -> None:
         """Send a message that needs no answer."""
         self.channel.send(message)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> ScoreboardSnapshot:
         """Read its scoreboard."""
         return self.board.read()
 
@@ -124,7 +124,7 @@ class WorkerProcess:
     def drain(self, deadline: float, reason: str) -> None:
         """Ask it to claim no more jobs and to leave by *deadline*. If this is called again, an earlier deadline
         counts."""
-        if self.state is State.STARTING:
+        if self.state is ProcessState.STARTING:
             self._spawned.signal(15)  # it reads no messages while it imports handlers
         self.happened(Happened.DRAIN)
         self.caused = self.caused or reason

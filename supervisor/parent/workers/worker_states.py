@@ -14,7 +14,7 @@ from typing import Final
 from supervisor.runtime import exit_codes
 
 
-class State(StrEnum):
+class ProcessState(StrEnum):
     """The state of a worker process."""
 
     STARTING = "starting"
@@ -33,23 +33,23 @@ class Happened(StrEnum):
     GONE = "gone"
 
 
-NEXT: Final[Mapping[tuple[State, Happened], State]] = {
-    (State.STARTING, Happened.READY): State.READY,
-    (State.STARTING, Happened.DRAIN): State.DRAINING,
-    (State.STARTING, Happened.KILL): State.KILLED,
-    (State.STARTING, Happened.GONE): State.EXITED,
-    (State.READY, Happened.READY): State.READY,
-    (State.READY, Happened.DRAIN): State.DRAINING,
-    (State.READY, Happened.KILL): State.KILLED,
-    (State.READY, Happened.GONE): State.EXITED,
-    (State.DRAINING, Happened.READY): State.DRAINING,  # sent before it read the request to drain
-    (State.DRAINING, Happened.DRAIN): State.DRAINING,
-    (State.DRAINING, Happened.KILL): State.KILLED,
-    (State.DRAINING, Happened.GONE): State.EXITED,
-    (State.KILLED, Happened.READY): State.KILLED,
-    (State.KILLED, Happened.DRAIN): State.KILLED,
-    (State.KILLED, Happened.KILL): State.KILLED,
-    (State.KILLED, Happened.GONE): State.EXITED,
+NEXT: Final[Mapping[tuple[ProcessState, Happened], ProcessState]] = {
+    (ProcessState.STARTING, Happened.READY): ProcessState.READY,
+    (ProcessState.STARTING, Happened.DRAIN): ProcessState.DRAINING,
+    (ProcessState.STARTING, Happened.KILL): ProcessState.KILLED,
+    (ProcessState.STARTING, Happened.GONE): ProcessState.EXITED,
+    (ProcessState.READY, Happened.READY): ProcessState.READY,
+    (ProcessState.READY, Happened.DRAIN): ProcessState.DRAINING,
+    (ProcessState.READY, Happened.KILL): ProcessState.KILLED,
+    (ProcessState.READY, Happened.GONE): ProcessState.EXITED,
+    (ProcessState.DRAINING, Happened.READY): ProcessState.DRAINING,  # sent before it read the request to drain
+    (ProcessState.DRAINING, Happened.DRAIN): ProcessState.DRAINING,
+    (ProcessState.DRAINING, Happened.KILL): ProcessState.KILLED,
+    (ProcessState.DRAINING, Happened.GONE): ProcessState.EXITED,
+    (ProcessState.KILLED, Happened.READY): ProcessState.KILLED,
+    (ProcessState.KILLED, Happened.DRAIN): ProcessState.KILLED,
+    (ProcessState.KILLED, Happened.KILL): ProcessState.KILLED,
+    (ProcessState.KILLED, Happened.GONE): ProcessState.EXITED,
 }
 
 

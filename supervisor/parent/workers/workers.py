@@ -19,7 +19,7 @@ from supervisor.parent.workers.deadlines import Deadlines
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
 from supervisor.parent.workers.housekeeping import Housekeeping
-from supervisor.parent.workers.leases import Holder, Leases
+from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.side_process import SideProcess, side_processes
@@ -27,7 +27,7 @@ from supervisor.parent.workers.slots import WorkerSlots
 from supervisor.parent.workers.suspects import SuspectTurns
 from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
 from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import State
+from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.wire.messages import Wake
 from supervisor.worker import tracing
@@ -124,9 +124,9 @@ class Workers:
         self.suspects.gone(worker)
         self.lost_claims.gone(worker, worker.board.read_header())
 
-    def _session_closed(self, holder: Holder, session: int) -> None:
+    def _session_closed(self, holder: LeaseHolder, session: int) -> None:
         """Wake a worker whose session was closed, so that it finds out now and not at its next statement."""
         for worker in self.fleet.living():
             # The scoreboard of a starting worker names its session before the database has it.
-            if worker is holder and worker.state is not State.STARTING and worker.sessions() == [session]:
+            if worker is holder and worker.state is not ProcessState.STARTING and worker.sessions() == [session]:
                 worker.wake(Wake())

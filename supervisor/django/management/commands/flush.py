@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.commands import flush
 
-from supervisor.django.installation import flushing
+from supervisor.django.schema import flushing
 
 
 class Command(flush.Command):

@@ -5,7 +5,7 @@
 
 Always true: if the database does not have the schema, SchemaMissing is raised, with every library.
 
-Elsewhere: what a step is (supervisor/adapters/steps.py); the adapters that send steps (supervisor/adapters).
+Elsewhere: what a step is (supervisor/adapters/operation.py); the adapters that send steps (supervisor/adapters).
 """
 
 from __future__ import annotations
@@ -15,32 +15,32 @@ from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.steps import Copy, Statement, sqlstate
+from supervisor.adapters.operation import Copy, Statement, sqlstate
 from supervisor.db.statements import render, statement
 from supervisor.errors import SchemaMissing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from supervisor.adapters.steps import Rows, Steps
+    from supervisor.adapters.operation import Operation, Rows
 
 #: invalid_schema_name, undefined_function, undefined_table
 _NO_SCHEMA: Final = frozenset({"3F000", "42883", "42P01"})
 _NAMED: Final = re.compile(r"%\((\w+)\)s")
 
 
-def ask(schema: str, name: str, /, **arguments: Any) -> Steps[Rows]:
+def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Send the statement *name* of queries/*.sql and return its rows. Arrays are passed as texts: `{1,2}`."""
     text, names = _positional(name, schema)
     return _sent(schema, Statement(text, tuple([arguments[one] for one in names])))
 
 
-def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Steps[Rows]:
+def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:
     """Send *text*, with its placeholders replaced for *schema*, and return its rows."""
     return _sent(schema, Statement(render(text, schema), args, often))
 
 
-def copy(schema: str, text: str, pieces: Iterable[str]) -> Steps[None]:
+def copy(schema: str, text: str, pieces: Iterable[str]) -> Operation[None]:
     """Send *pieces* by the COPY statement *text*."""
     return _sent(schema, Copy(render(text, schema), pieces))
 
@@ -62,7 +62,7 @@ def _quoted(value: str) -> str:
     return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def _sent(schema: str, step: Statement | Copy) -> Steps[Any]:
+def _sent(schema: str, step: Statement | Copy) -> Operation[Any]:
     try:
         return (yield step)
     except Exception as error:

@@ -47,7 +47,7 @@ class HolderKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class SnapshotHolder:
     """A session, standby, transaction or slot whose snapshot holds back vacuum in this database.
 
     Attributes:
@@ -95,7 +95,7 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
-class Index:
+class IndexFigures:
     """One index.
 
     Attributes:
@@ -139,8 +139,8 @@ class TableHealth:
     """
 
     tables: tuple[Table, ...]
-    indexes: tuple[Index, ...]
-    holders: tuple[Holder, ...]
+    indexes: tuple[IndexFigures, ...]
+    holders: tuple[SnapshotHolder, ...]
     slots: tuple[Slot, ...]
     notification_queue: float
     connections: int
@@ -155,7 +155,7 @@ class TableHealth:
         return next((table for table in self.tables if table.name == name), None)
 
     @property
-    def oldest(self) -> Holder | None:
+    def oldest(self) -> SnapshotHolder | None:
         """The holder that has held back vacuum for the longest time, among those whose age is known."""
         return max(
             (one for one in self.holders if one.age_s is not None), key=lambda one: one.age_s or 0.0, default=None
@@ -214,7 +214,7 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOS
         tables=tuple(Table(*row) for row in await rows(conn, schema, "health_tables")),
         indexes=await indexes(conn, schema),
         holders=tuple(
-            Holder(HolderKind(kind), name or "", *rest)
+            SnapshotHolder(HolderKind(kind), name or "", *rest)
             for kind, name, *rest in await rows(conn, schema, "health_horizon", limit=holders)
         ),
         slots=tuple(Slot(*row) for row in await rows(conn, schema, "health_slots")),
@@ -228,9 +228,9 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOS
     )
 
 
-async def indexes(conn: AsyncConnection, schema: str) -> tuple[Index, ...]:
+async def indexes(conn: AsyncConnection, schema: str) -> tuple[IndexFigures, ...]:
     """The indexes of the queue's tables, except those of the history."""
-    return tuple(Index(*row) for row in await rows(conn, schema, "health_indexes"))
+    return tuple(IndexFigures(*row) for row in await rows(conn, schema, "health_indexes"))
 
 
 async def depths(conn: AsyncConnection, schema: str, *, running_patience_s: float = 1.0) -> Depths:

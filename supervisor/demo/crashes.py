@@ -3,7 +3,7 @@
     killed      the parent sees the worker die --> unstarted jobs are queued again at once; the running one is charged
     abandoned   its lease is not renewed and expires --> the reaper queues its jobs again; each is charged
 
-Elsewhere: the other steps (steps.py).
+Elsewhere: the other steps (stages.py).
 """
 
 import asyncio

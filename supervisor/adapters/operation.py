@@ -1,6 +1,6 @@
 """Generators that say what to send on a connection, and what to make of the answers, but do not send anything.
 
-    def paused(schema) -> Steps[bool]:          a generator: yields a step, is sent the answer, returns the result
+    def paused(schema) -> Operation[bool]:          a generator: yields a step, is sent the answer, returns the result
         rows = yield Statement("select ...", (queue,))
         return bool(rows[0][0])
 
@@ -12,7 +12,7 @@ Always true: every argument is a text, a number, a boolean or None. The server c
 arrays, so codecs that the caller has installed have no effect. Nothing is sent until an adapter runs the generator. If
 a step fails, its error is raised in the generator, at the `yield` of this step.
 
-Elsewhere: helpers that make steps of the package's own statements (supervisor/db/steps.py).
+Elsewhere: helpers that make steps of the package's own statements (supervisor/db/sending.py).
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Listen(NamedTuple):
     channel: str
 
 
-class Notice(NamedTuple):
+class AwaitNotification(NamedTuple):
     """Wait at most *seconds* for a notification."""
 
     seconds: float
@@ -91,12 +91,12 @@ class Block(NamedTuple):
     They run in a savepoint, or in a transaction of their own if the caller has none.
     """
 
-    steps: Steps[Any]
+    steps: Operation[Any]
 
 
-DriverStep: TypeAlias = Copy | Listen | Notice | Unlisten
-Step: TypeAlias = Statement | Block | DriverStep
-Steps: TypeAlias = Generator[Step, Any, T]
+DriverInstruction: TypeAlias = Copy | Listen | AwaitNotification | Unlisten
+Instruction: TypeAlias = Statement | Block | DriverInstruction
+Operation: TypeAlias = Generator[Instruction, Any, T]
 
 
 def drive(steps: Generator[S, Any, T], take: Callable[[S], Any]) -> T:

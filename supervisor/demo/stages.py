@@ -8,17 +8,17 @@
 
 Always true: a step waits for a condition, with a deadline. It never sleeps and hopes.
 
-Elsewhere: step 4 (deaths.py); sizes and waiting (setup.py); the handlers (handlers/lab.py); the queries
+Elsewhere: step 4 (crashes.py); sizes and waiting (setup.py); the handlers (handlers/lab.py); the queries
 (db/queries/demo.py).
 """
 
 import time
 
-from supervisor.demo.deaths import Deaths
+from supervisor.demo.crashes import Deaths
 from supervisor.demo.setup import BATCH, CALLS, DEADLINE_S, JOBS, KINDS, RETRY_BASE_S, SLACK_S, SLOW_S, WORKERS, Setup
 
 
-class Steps:
+class Stages:
     """The steps, in order. Each adds its figures to the report."""
 
     def __init__(self, setup: Setup) -> None:

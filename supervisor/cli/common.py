@@ -60,7 +60,7 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[Connect
     Args:
         dry_run: Do all in one transaction, and roll it back at the end.
     """
-    from supervisor.cli.failures import say
+    from supervisor.cli.error_report import say
     from supervisor.db.queries import operator as operator_sql
 
     with (

@@ -24,8 +24,8 @@ import typer
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.adapters.psycopg import Sync
-    from supervisor.adapters.steps import Steps
+    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.db.queries.operator import Filter
     from supervisor.settings import Settings
 
@@ -43,7 +43,7 @@ class Answered(NamedTuple):
     left: Collection[int] = ()
 
 
-Batch: TypeAlias = "Callable[[list[int]], Steps[None]]"
+Batch: TypeAlias = "Callable[[list[int]], Operation[None]]"
 
 
 class JobCommand(ABC):
@@ -68,7 +68,7 @@ class JobCommand(ABC):
         self.left: list[int] = []
 
     @abstractmethod
-    def steps(self, schema: str, batch: list[int]) -> Steps[Answered]:
+    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
         """Apply the command to *batch*."""
 
     def instead(self, settings: Settings, ids: list[int] | None, wanted: Filter | None, *, as_json: bool) -> bool:
@@ -84,7 +84,7 @@ class JobCommand(ABC):
         """Print the result for people."""
 
 
-class Found(NamedTuple):
+class MatchingJobs(NamedTuple):
     """The jobs that match a filter: their number, the first few ids, and whether there are more than were counted."""
 
     total: int
@@ -100,14 +100,14 @@ class Found(NamedTuple):
         return f"{output.count(self.total, self.more)} jobs{some if self.first else ''}"
 
 
-def look(settings: Settings, wanted: Filter) -> Found:
+def look(settings: Settings, wanted: Filter) -> MatchingJobs:
     """Find the jobs that a command with this filter would reach."""
-    from supervisor.adapters.psycopg import Sync
-    from supervisor.cli.service import connection
+    from supervisor.adapters.psycopg import PsycopgAdapter
+    from supervisor.cli.common import connection
     from supervisor.db.queries import job_commands
 
     with connection(settings) as conn:
-        adapter = Sync(conn)
+        adapter = PsycopgAdapter(conn)
         return _found(adapter, settings.schema_, wanted, adapter.run(job_commands.last_id(settings.schema_)))
 
 
@@ -128,13 +128,13 @@ def carry_out(
         Those of *ids* that were not found in a fitting state. The list is empty for a filter: it is no error if a job
         ends before its batch.
     """
-    from supervisor.adapters.psycopg import Sync
-    from supervisor.cli.service import connection
+    from supervisor.adapters.psycopg import PsycopgAdapter
+    from supervisor.cli.common import connection
     from supervisor.db.queries import job_commands
 
     schema = settings.schema_
     with connection(settings, dry_run=dry_run) as conn:
-        adapter = Sync(conn)
+        adapter = PsycopgAdapter(conn)
         if wanted is None:
             distinct = sorted(set(ids or ()))
             return _send(command, adapter, schema, lambda batch: job_commands.for_ids(distinct, batch), len(distinct))
@@ -145,13 +145,17 @@ def carry_out(
 
 
 def _send(
-    command: JobCommand, adapter: Sync, schema: str, all_of: Callable[[Batch], Steps[None]], total: int | None
+    command: JobCommand,
+    adapter: PsycopgAdapter,
+    schema: str,
+    all_of: Callable[[Batch], Operation[None]],
+    total: int | None,
 ) -> list[int]:
     """Run the steps of *all_of*, which apply the command batch by batch. Return the ids that were not found."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     from supervisor.cli import output
-    from supervisor.cli.failures import say
+    from supervisor.cli.error_report import say
     from supervisor.db.queries.job_commands import PAGE
 
     screen = output.console(stderr=True)
@@ -162,7 +166,7 @@ def _send(
     with Progress(*columns, console=screen, transient=True, disable=not shown) as progress:
         bar = progress.add_task(command.word, total=total)
 
-        def batch(ids: list[int]) -> Steps[None]:
+        def batch(ids: list[int]) -> Operation[None]:
             nonlocal reached
             answer = yield from command.steps(schema, ids)
             reached += len(answer.done)
@@ -179,16 +183,16 @@ def _send(
     return missing
 
 
-def _found(adapter: Sync, schema: str, wanted: Filter, upto: int) -> Found:
+def _found(adapter: PsycopgAdapter, schema: str, wanted: Filter, upto: int) -> MatchingJobs:
     from supervisor.db.queries import job_commands
 
     count, first = adapter.run(job_commands.count(schema, wanted, upto, most=COUNTED))
-    return Found(min(count, COUNTED), first[:_NAMED], count > COUNTED)
+    return MatchingJobs(min(count, COUNTED), first[:_NAMED], count > COUNTED)
 
 
-def _confirmed(command: JobCommand, found: Found, yes: bool) -> int | None:
+def _confirmed(command: JobCommand, found: MatchingJobs, yes: bool) -> int | None:
     """Ask the user for a confirmation, unless *yes*. Return how many jobs match, or None if not all were counted."""
-    from supervisor.cli.failures import CommandFailed
+    from supervisor.cli.error_report import CommandFailed
     from supervisor.runtime import exit_codes
 
     if found.total and not yes:

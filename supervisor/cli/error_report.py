@@ -1,0 +1,92 @@
+"""What a command prints when it fails, and its exit code.
+
+    an expected failure    one line on stderr with the remedy, and its exit code (runtime/exit_codes.py)
+    a bug in this program  its traceback, exit code 70
+
+Always true: no line contains a password.
+"""
+
+import sys
+import traceback
+
+from supervisor.errors import (
+    BrokerRefused,
+    DatabaseUnavailable,
+    HandlersFailed,
+    InvalidHandler,
+    InvalidJob,
+    InvalidQueue,
+    InvalidSchedule,
+    SchemaMissing,
+    SchemaTooNew,
+    SettingsInvalid,
+    SupervisorError,
+)
+from supervisor.runtime import exit_codes
+from supervisor.runtime.secrets import mask
+
+
+class CommandFailed(SupervisorError):
+    """A command failed. The text says why, and what to do."""
+
+    def __init__(self, text: str, code: int = exit_codes.FAILED) -> None:
+        super().__init__(text, code)
+        self.text = text
+        self.code = code
+
+    def __str__(self) -> str:
+        return self.text
+
+
+def wrong_use(what: str, why: str) -> CommandFailed:
+    """The error for an option or argument that cannot be used as it was given."""
+    return CommandFailed(f"{what} {why}", exit_codes.USAGE)
+
+
+_CODES: dict[type[SupervisorError], int] = {
+    DatabaseUnavailable: exit_codes.UNAVAILABLE,
+    InvalidJob: exit_codes.USAGE,
+    InvalidQueue: exit_codes.USAGE,
+    InvalidSchedule: exit_codes.USAGE,
+    SettingsInvalid: exit_codes.CONFIG,
+    BrokerRefused: exit_codes.CONFIG,
+    SchemaMissing: exit_codes.CONFIG,
+    SchemaTooNew: exit_codes.CONFIG,
+    HandlersFailed: exit_codes.CONFIG,
+    InvalidHandler: exit_codes.CONFIG,
+}
+
+
+def exit_code(error: SupervisorError) -> int:
+    """The exit code for *error*."""
+    if isinstance(error, CommandFailed):
+        return error.code
+    return next((code for kind, code in _CODES.items() if isinstance(error, kind)), exit_codes.FAILED)
+
+
+def one_line(error: SupervisorError) -> str:
+    """*error* as one line for the user, without passwords."""
+    text = str(error)
+    if isinstance(error, DatabaseUnavailable):
+        done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
+        text = f"{text}{done}: is the server up, and is SUPERVISOR_DATABASE_URL right?"
+    return mask(" ".join(text.split()))
+
+
+def report(error: SupervisorError) -> int:
+    """Print *error* on stderr and return its exit code."""
+    say(one_line(error))
+    return exit_code(error)
+
+
+def report_fault() -> int:
+    """Print the unexpected exception that is being handled, with its traceback, and return the exit code."""
+    sys.stderr.write(mask(traceback.format_exc()))
+    say("this is a bug in the program: please report it with the lines above")
+    return exit_codes.SOFTWARE
+
+
+def say(line: str) -> None:
+    """Print a line on stderr that starts with the program's name."""
+    sys.stderr.write(f"supervisor: {line}\n")
+    sys.stderr.flush()
