@@ -18,7 +18,7 @@ from importlib import metadata as _metadata
 
 from supervisor.runtime.pid1 import obey_early as _obey_early
 
-_obey_early()  # before what takes its time to import
+_obey_early()  # before the slow imports
 
 
 def _refuse_namesake() -> None:

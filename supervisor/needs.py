@@ -92,7 +92,7 @@ def open_need(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> C
 def open_need(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[None, None, bool]:
-    """Let all jobs run that need *name*. If it is still away, their failures close it again. They cost no attempts.
+    """Admit all jobs that need *name*. If it is still away, their failures close it again. They cost no attempts.
 
     Return whether it was closed or opening. Errors are those of `close_need`.
     """

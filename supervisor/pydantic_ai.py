@@ -49,8 +49,11 @@ from supervisor.model.steps import Waiting, current_step
 __all__ = ["JobDurability", "steps_of"]
 
 _IN_PLACE_S: Final = 30.0
-"""A wait of at most this keeps its worker. Before another try of a failed call, Pydantic AI waits no longer by default,
-and another run of the job would begin with the first try again."""
+"""A job stays in its worker for waits up to this length.
+
+By default, Pydantic AI waits no longer than this before it repeats a failed call. A new run of the job would start at
+the first try again.
+"""
 
 
 @dataclass(slots=True)
@@ -179,7 +182,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         return _running.get() is not None and current_step() is None
 
     async def durable_sleep(self, seconds: float) -> None:
-        """Wait, as between two looks at an answer that the model prepares. A long wait takes no worker."""
+        """Wait, for example between two polls for the model's answer. A long wait occupies no worker."""
         if seconds <= _IN_PLACE_S:
             await asyncio.sleep(seconds)
         else:

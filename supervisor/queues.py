@@ -144,13 +144,13 @@ def set_queue(
         raise InvalidQueue("max_running", "or rate_limit or max_per_worker must be given: there is nothing to set")
     where = queue_schema(schema)
 
-    def steps() -> Operation[None]:
+    def operation() -> Operation[None]:
         yield from ask(
             where, "set_queue", queue=queue, max_running=max_running, rate_limit=rate_limit, rate_period_s=period_s,
             max_per_worker=max_per_worker,
         )  # fmt: skip
 
-    return adapters.of(conn, InvalidQueue).run(steps())
+    return adapters.of(conn, InvalidQueue).run(operation())
 
 
 @overload
@@ -239,11 +239,11 @@ def _whether(
     """Send the command *name*. Return whether it has changed anything."""
     where = queue_schema(schema)
 
-    def steps() -> Operation[bool]:
+    def operation() -> Operation[bool]:
         [row] = yield from ask(where, name, **arguments)
         return bool(row[0])
 
-    return adapters.of(conn, InvalidQueue).run(steps())
+    return adapters.of(conn, InvalidQueue).run(operation())
 
 
 def _checked(check: Any, *arguments: object, **named: object) -> None:

@@ -6,7 +6,7 @@
 Always true: a job that kills the process, or that does not stop in time, is reported as such, and a new process goes on
 with the next one.
 
-Elsewhere: the command (cli/rehearse.py); the dashboard's button (dashboard/rehearsals.py).
+Elsewhere: the command (cli/trial.py); the dashboard's button (dashboard/trials.py).
 """
 
 from __future__ import annotations
@@ -88,18 +88,18 @@ class Alike:
 
     @property
     def text(self) -> str:
-        """How many jobs end so, and why."""
+        """How many jobs would end in this way, and why."""
         why = f": {self.example.why}" if self.example.why and self.end not in GOOD else ""
         return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind})"
 
     def document(self) -> dict[str, Any]:
-        """For programs."""
+        """The group as data for programs."""
         example = {name: value for name, value in asdict(self.example).items() if name != "end"}
         return {"end": self.end, "jobs": self.count, "example": {**example, "why": self.example.why}}
 
 
 def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
-    """*found* by how they would end, and by failure; the most frequent ones of each end first."""
+    """Group *found* by end and by failure. Within each end, the largest groups come first."""
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
     for one in found:
@@ -157,7 +157,7 @@ def rehearse(
 
 
 def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Start a process for the jobs of *asked*, and yield what it says of them. It may end before the last job."""
+    """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
     process = subprocess.Popen(
         [sys.executable, "-m", "supervisor.testing.rehearsal"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )

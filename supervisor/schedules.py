@@ -209,7 +209,7 @@ def add_schedule(
     cron, tz = read_line(cron, tz)
     zone = tz or "UTC"
     check_order(name, cron=cron, tz=zone)
-    # What is not chosen here stays with the handler, which may change in a later release.
+    # The handler decides the options that are not set here, so a later release can change them.
     named = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
     job = NewJob(named, content, **job_options(options))
@@ -408,7 +408,7 @@ def _send(
     """Send the command *name*. Return what *read* makes of the row that the database answers."""
     where = queue_schema(schema)
 
-    def steps() -> Operation[T]:
+    def operation() -> Operation[T]:
         return read((yield from schedules_sql.command(where, name, **arguments)))
 
-    return adapters.of(conn, InvalidSchedule).run(steps())
+    return adapters.of(conn, InvalidSchedule).run(operation())

@@ -5,7 +5,7 @@
 The transaction belongs to `job.transaction()`, which ends it. So `commit` and `rollback` of a session end a savepoint
 inside that transaction, and code that calls them works as it does elsewhere.
 
-Always true: no connection is opened here, and a lent one goes back as it came.
+Always true: no connection is opened here, and a borrowed one is returned unchanged.
 
 Elsewhere: enqueueing on a session (adapters/sqlalchemy.py); the transaction (worker/transactions.py).
 """

@@ -1,16 +1,16 @@
-"""The story of one job: what happened to it, step by step, from the database.
+"""The story of one job: what happened to it, event by event, from the database.
 
     row of the view `jobs` --tell--> Story(steps, unknown) --> cli/story.py, a page of the dashboard
     its steps --steps_of--> HandlerStep, ... --> the tables of steps (cli/jobs.py, the page of a job)
 
 `db.queries.operator.show_job` returns the row. `tell(row, now)` sends no query. If the row has `steps`, as `job_steps`
-returns them, they are part of the story. Each step of the story has its time, the time since the previous one, a
+returns them, they are part of the story. Each event (a `Step`) has its time, the time since the previous one, a
 sentence, and the error if there was one. An error has many lines, such as the traceback of a handler or of a dead
 worker. Texts may quote what handlers and users wrote, so escape them on a page.
 
-Always true: the steps are in order of time, and those in the future come last. Every step comes from the row. `unknown`
-names what the database does not keep: jobs put back before they started, snoozes, all but the last ten entries, and the
-start times of earlier runs.
+Always true: the events are in order of time, and those in the future come last. Every event comes from the row.
+`unknown` names what the database does not keep: jobs put back before they started, snoozes, all but the last ten
+entries, and the start times of earlier runs.
 
 Elsewhere: what is kept (db/schema/functions/060_settle.sql); log lines of a job (docs/logs.md).
 """
@@ -31,7 +31,7 @@ _NEVER: Final = 9999  # the year of a run_at that stands for none
 
 _RUNS: Final = {
     "failed": "attempt {attempt} failed",
-    "dead": "attempt {attempt} failed, and its handler said that a retry cannot help",
+    "dead": "attempt {attempt} failed, and its handler reported that a retry cannot help",
     "crashed": "its worker died during attempt {attempt}: counted as a crash, not as an attempt",
     "suspect": "its worker died while it ran several jobs: not counted; the job runs alone next",
     "interrupted": "attempt {attempt} was interrupted: not counted",
@@ -50,11 +50,11 @@ _DEAD: Final = {
     "attempts": "dead: all of its {max_attempts} attempts failed",
     "crashes": "dead: {max_crashes} workers died while they ran it",
     "payload": "dead: its payload does not fit its handler",
-    "cancel": "dead: its handler said that a retry cannot help",
+    "cancel": "dead: its handler reported that a retry cannot help",
     "no_retry": "dead: its handler declares that a retry cannot help after this error",
     "unknown_kind": "dead: no worker had a handler for it in time",
     "no_key": "dead: no worker had the key of its payload in time",
-    "in_doubt": "dead: nobody knows whether a step has happened; `supervisor jobs answer` says it",
+    "in_doubt": "dead: it is unknown whether a step has happened; `supervisor jobs answer` settles that",
     "step": "dead: a step cannot be stored or read back",
     "signal": "dead: a signal did not come in time",
     "jobs": "dead: jobs that it has gathered failed",
@@ -74,12 +74,12 @@ class Step:
         what: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown, snoozed, released, retried,
             cancelled, rescheduled, lease, done; step, waiting: a step of its handler has ended, or waits.
         text: One sentence.
-        after_s: Seconds since the previous step. None for the first.
+        after_s: Seconds since the previous event. None for the first.
         attempt: The number of the attempt.
         run: The number of the claim, from 1. Log lines of a run do not have it.
         by: The database role of the operator who sent the command.
         error: The error as the database keeps it, many lines.
-        to_come: Whether the step is in the future.
+        to_come: Whether the event is in the future.
     """
 
     at: datetime | None
@@ -98,7 +98,7 @@ class Story:
     """The story of a job.
 
     Attributes:
-        steps: The steps, in order of time.
+        steps: The events, in order of time.
         unknown: What the database does not keep, one sentence each.
     """
 
@@ -115,7 +115,7 @@ class Story:
 
 
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
-    """The story of the job in *row*, a row of the view `jobs`. Steps after *now* are in the future."""
+    """The story of the job in *row*, a row of the view `jobs`. Events after *now* are in the future."""
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
     steps = [*_beginning(row), *map(_entry, entries), *_of_handler(row), *_now(row), *_end(row)]
@@ -279,7 +279,7 @@ def _failed(step: Mapping[str, Any]) -> str:
 
 
 def _now(row: Mapping[str, Any]) -> Iterator[Step]:
-    """The steps of the current run, or of the run that was done."""
+    """The events of the current run, or of the run that was done."""
     if row["started_at"] is None or row["status"] not in ("running", "done"):
         return
     who = f" by worker {row['locked_by']}" if row["locked_by"] else ""

@@ -1,6 +1,6 @@
 """One way to send a statement on a caller's connection: psycopg, asyncpg, SQLAlchemy, Django, sync and async.
 
-    of(conn) --> Adapter.run(steps)       operation.py: what to send, and what to make of the answers
+    of(conn) --> Adapter.run(operation)   operation.py: what to send, and what to make of the answers
                        |
                        '--> psycopg.py | asyncpg.py | sqlalchemy.py | django.py: how this library sends it
 

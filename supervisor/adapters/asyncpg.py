@@ -68,8 +68,8 @@ class AsyncpgAdapter(AsyncAdapter):
         block: AbstractAsyncContextManager[Any] = self.by_hand() if self.in_transaction else self._conn.transaction()
         return block
 
-    async def _take_driver(self, step: DriverInstruction) -> None:
-        match step:
+    async def _take_driver(self, instruction: DriverInstruction) -> None:
+        match instruction:
             case Listen(channel):
                 await self._conn.add_listener(channel, self._heard)
             case AwaitNotification(seconds):
@@ -80,7 +80,7 @@ class AsyncpgAdapter(AsyncAdapter):
             case Unlisten(channel):
                 await self._conn.remove_listener(channel, self._heard)
             case _:
-                await super()._take_driver(step)
+                await super()._take_driver(instruction)
 
     def _heard(self, *_: object) -> None:
         self._news.set()

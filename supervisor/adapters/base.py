@@ -1,11 +1,11 @@
-"""What every adapter offers: it runs steps on one connection, and opens blocks there.
+"""What every adapter offers: it runs operations on one connection, and opens blocks there.
 
-    run(steps)     returns the result; on an async connection, a coroutine to await
-    block()        a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
+    run(operation)   returns the result; on an async connection, a coroutine to await
+    block()          a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
 
 Each adapter implements `fetch`, which sends one statement, and `block`.
 
-Elsewhere: the steps (operation.py); how the adapter for a connection is found (__init__.py).
+Elsewhere: operations (operation.py); how the adapter for a connection is found (__init__.py).
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Adapter(ABC):
 
     @property
     def copies(self) -> bool:
-        """Whether the adapter can carry out a Copy step."""
+        """Whether the adapter can carry out a Copy instruction."""
         return False
 
     @property
@@ -60,7 +60,7 @@ class Adapter(ABC):
     @property
     @abstractmethod
     def in_transaction(self) -> bool:
-        """Whether the caller has an open transaction, or the next statement opens one. Only steps may ask this."""
+        """Whether the caller has an open transaction, or the next statement opens one. For operations only."""
 
     @property
     @abstractmethod
@@ -73,8 +73,8 @@ class Adapter(ABC):
         return None
 
     @abstractmethod
-    def run(self, steps: Operation[T]) -> T | Coroutine[Any, Any, T]:
-        """Run *steps* and return their result, or a coroutine for it if `is_async`."""
+    def run(self, operation: Operation[T]) -> T | Coroutine[Any, Any, T]:
+        """Run *operation* and return its result, or a coroutine for it if `is_async`."""
 
 
 class SyncAdapter(Adapter):
@@ -82,8 +82,8 @@ class SyncAdapter(Adapter):
 
     is_async = False
 
-    def run(self, steps: Operation[T]) -> T:
-        return drive(steps, self._take)
+    def run(self, operation: Operation[T]) -> T:
+        return drive(operation, self._take)
 
     @abstractmethod
     def fetch(self, statement: Statement) -> Rows:
@@ -96,21 +96,21 @@ class SyncAdapter(Adapter):
         An exception undoes the writes of the block and is raised again.
         """
 
-    def _take_driver(self, step: DriverInstruction) -> None:
-        """Carry out a step that only some drivers support."""
-        raise NotImplementedError(type(step).__name__)
+    def _take_driver(self, instruction: DriverInstruction) -> None:
+        """Carry out an instruction that only some drivers support."""
+        raise NotImplementedError(type(instruction).__name__)
 
     def _guard(self) -> AbstractContextManager[Any]:
-        """A block that holds only steps, and no writes of the caller."""
+        """A block that holds only an operation, and no writes of the caller."""
         return self.block()
 
-    def _take(self, step: Instruction) -> Any:
-        if isinstance(step, Statement):
-            return self.fetch(step)
-        if not isinstance(step, Block):
-            return self._take_driver(step)
+    def _take(self, instruction: Instruction) -> Any:
+        if isinstance(instruction, Statement):
+            return self.fetch(instruction)
+        if not isinstance(instruction, Block):
+            return self._take_driver(instruction)
         with self._guard():
-            return self.run(step.steps)
+            return self.run(instruction.operation)
 
     @contextmanager
     def by_hand(self) -> Iterator[None]:
@@ -134,8 +134,8 @@ class AsyncAdapter(Adapter):
 
     is_async = True
 
-    async def run(self, steps: Operation[T]) -> T:
-        return await drive_async(steps, self._take)
+    async def run(self, operation: Operation[T]) -> T:
+        return await drive_async(operation, self._take)
 
     @abstractmethod
     async def fetch(self, statement: Statement) -> Rows:
@@ -145,9 +145,9 @@ class AsyncAdapter(Adapter):
     def block(self) -> AbstractAsyncContextManager[Any]:
         """See SyncAdapter.block."""
 
-    async def _take_driver(self, step: DriverInstruction) -> None:
+    async def _take_driver(self, instruction: DriverInstruction) -> None:
         """See SyncAdapter._take_driver."""
-        raise NotImplementedError(type(step).__name__)
+        raise NotImplementedError(type(instruction).__name__)
 
     @asynccontextmanager
     async def by_hand(self) -> AsyncIterator[None]:
@@ -165,13 +165,13 @@ class AsyncAdapter(Adapter):
             raise
         await self.fetch(Statement(commit))
 
-    async def _take(self, step: Instruction) -> Any:
-        if isinstance(step, Statement):
-            return await self.fetch(step)
-        if not isinstance(step, Block):
-            return await self._take_driver(step)
+    async def _take(self, instruction: Instruction) -> Any:
+        if isinstance(instruction, Statement):
+            return await self.fetch(instruction)
+        if not isinstance(instruction, Block):
+            return await self._take_driver(instruction)
         async with self.block():
-            return await self.run(step.steps)
+            return await self.run(instruction.operation)
 
 
 def _too(error: Exception) -> str:

@@ -56,7 +56,7 @@ def address(wrapper: Any) -> str:
 
 @contextmanager
 def own_transaction(alias: str) -> Iterator[Any]:
-    """Run a transaction of Django, and give the psycopg connection that it is on. The end of the block commits.
+    """Run a transaction of Django, and yield the psycopg connection that it is on. The end of the block commits.
 
     Raises:
         RuntimeError: The caller is in `atomic()` already, so that the end of this block would not commit.

@@ -1,18 +1,18 @@
-"""Generators that say what to send on a connection, and what to make of the answers, but do not send anything.
+"""Operations: generators that yield instructions for a connection and read the answers. They send nothing.
 
-    def paused(schema) -> Operation[bool]:          a generator: yields a step, is sent the answer, returns the result
+    def paused(schema) -> Operation[bool]:          yields an instruction, gets the answer, returns the result
         rows = yield Statement("select ...", (queue,))
         return bool(rows[0][0])
 
-    adapter.run(paused(schema))                 the adapter of a connection sends the steps (base.py)
+    adapter.run(paused(schema))                     the adapter carries out the instructions (base.py)
 
 So each operation is written once for all libraries, sync and async.
 
 Always true: every argument is a text, a number, a boolean or None. The server casts texts to JSON, timestamps, ids and
 arrays, so codecs that the caller has installed have no effect. Nothing is sent until an adapter runs the generator. If
-a step fails, its error is raised in the generator, at the `yield` of this step.
+an instruction fails, its error is raised in the generator, at its `yield`.
 
-Elsewhere: helpers that make steps of the package's own statements (supervisor/db/sending.py).
+Elsewhere: helpers that make operations of the package's own statements (supervisor/db/sending.py).
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Copy(NamedTuple):
 class Listen(NamedTuple):
     """Listen for notifications on *channel*. Until Unlisten, each statement is committed by itself.
 
-    Only a `listener` adapter accepts this step, Notice and Unlisten.
+    Only a `listener` adapter accepts Listen, AwaitNotification and Unlisten.
     """
 
     channel: str
@@ -86,12 +86,12 @@ class Unlisten(NamedTuple):
 
 
 class Block(NamedTuple):
-    """Run *steps* so that all of their writes are kept or none. The answer is their result.
+    """Run *operation* so that all of its writes are kept or none. The answer is its result.
 
-    They run in a savepoint, or in a transaction of their own if the caller has none.
+    It runs in a savepoint, or in a transaction of its own if the caller has none.
     """
 
-    steps: Operation[Any]
+    operation: Operation[Any]
 
 
 DriverInstruction: TypeAlias = Copy | Listen | AwaitNotification | Unlisten
@@ -99,33 +99,33 @@ Instruction: TypeAlias = Statement | Block | DriverInstruction
 Operation: TypeAlias = Generator[Instruction, Any, T]
 
 
-def drive(steps: Generator[S, Any, T], take: Callable[[S], Any]) -> T:
-    """Run *steps* and return their result. *take* carries out one step and returns the answer."""
+def drive(operation: Generator[S, Any, T], take: Callable[[S], Any]) -> T:
+    """Run *operation* and return its result. *take* carries out one instruction and returns the answer."""
     try:
-        step = next(steps)
+        instruction = next(operation)
         while True:
             try:
-                answer = take(step)
+                answer = take(instruction)
             except BaseException as error:
-                step = steps.throw(error)
+                instruction = operation.throw(error)
             else:
-                step = steps.send(answer)
+                instruction = operation.send(answer)
     except StopIteration as ended:
         result: T = ended.value
         return result
 
 
-async def drive_async(steps: Generator[S, Any, T], take: Callable[[S], Awaitable[Any]]) -> T:
+async def drive_async(operation: Generator[S, Any, T], take: Callable[[S], Awaitable[Any]]) -> T:
     """Do what `drive` does, with an async *take*."""
     try:
-        step = next(steps)
+        instruction = next(operation)
         while True:
             try:
-                answer = await take(step)
+                answer = await take(instruction)
             except BaseException as error:
-                step = steps.throw(error)
+                instruction = operation.throw(error)
             else:
-                step = steps.send(answer)
+                instruction = operation.send(answer)
     except StopIteration as ended:
         result: T = ended.value
         return result
@@ -138,8 +138,8 @@ def sqlstate(error: BaseException) -> str | None:
 
 def refusal(error: BaseException) -> str:
     """The first line of the database's message in *error*. Further lines may quote data, so they are left out."""
-    said = _refusal(error)[1]
-    return (str(said).splitlines() or [type(said).__name__])[0]
+    cause = _refusal(error)[1]
+    return (str(cause).splitlines() or [type(cause).__name__])[0]
 
 
 def _refusal(error: BaseException) -> tuple[str | None, BaseException]:

@@ -40,9 +40,9 @@ def adapt(conn: object) -> PsycopgAdapter | PsycopgAsyncAdapter | None:
 
 @contextmanager
 def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
-    """Use *conn* as an AsyncConnection, or as a Connection if not *is_async*, whichever of both it is.
+    """Yield *conn* as an AsyncConnection if *is_async*, otherwise as a Connection. *conn* may be of either class.
 
-    The other kind shares the session and its transaction. Meanwhile *conn* itself must not be used.
+    An object of the other class shares the session and its transaction. Meanwhile *conn* itself must not be used.
     """
     if isinstance(conn, AsyncConnection) == is_async:
         yield conn
@@ -50,7 +50,7 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
     session = conn.pgconn
     handlers = session.notice_handler, session.notify_handler
     other: Any = AsyncConnection(session) if is_async else Connection(session)
-    other.prepare_threshold = None  # its names for prepared statements would be those of *conn*
+    other.prepare_threshold = None  # its prepared statements would have the same names as those of *conn*
     try:
         yield other
     finally:
@@ -98,9 +98,9 @@ class PsycopgAdapter(SyncAdapter):
                 return []
             raise
 
-    def _take_driver(self, step: DriverInstruction) -> None:
+    def _take_driver(self, instruction: DriverInstruction) -> None:
         conn = self._conn
-        match step:
+        match instruction:
             case Copy(text, pieces):
                 with Cursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:
@@ -167,9 +167,9 @@ class PsycopgAsyncAdapter(AsyncAdapter):
                 return []
             raise
 
-    async def _take_driver(self, step: DriverInstruction) -> None:
+    async def _take_driver(self, instruction: DriverInstruction) -> None:
         conn = self._conn
-        match step:
+        match instruction:
             case Copy(text, pieces):
                 async with AsyncCursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:

@@ -150,8 +150,8 @@ class SqlAlchemyAsyncAdapter(AsyncAdapter):
     def listener(self) -> Adapter | None:
         return None if hasattr(self._conn, "sync_session") else _listener(self)
 
-    async def run(self, steps: Operation[T]) -> T:
-        result: T = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).run(steps))
+    async def run(self, operation: Operation[T]) -> T:
+        result: T = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).run(operation))
         return result
 
     async def fetch(self, statement: Statement) -> Rows:

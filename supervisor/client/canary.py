@@ -1,9 +1,9 @@
-"""Retry many dead jobs a few at first, then ever more, and stop when they fail again.
+"""Retry many dead jobs in growing rounds, and stop when they fail again.
 
     first share --> wait for their first runs --> twice as many --> ... --> all
                           '-- more than one in ten failed: stop
 
-The caller sends the steps and waits between them, so the command line and the dashboard share this. If the caller's
+The caller runs the operations and waits between them, so the command line and the dashboard share this. If the caller's
 process ends, no more jobs are retried.
 
 Always true: no round begins before each job of the last one has ended its first run, or waits for something.
@@ -35,7 +35,7 @@ class Canary:
     Attributes:
         state: running; done: all were retried; stopped: too many have failed again.
         retried: How many jobs were put back.
-        good, failed: How many of them have ended well, or have failed again.
+        good, failed: How many of them have succeeded, or have failed again.
         left: Jobs that were left alone: not dead any more, or another job has their unique key.
     """
 
@@ -51,7 +51,7 @@ class Canary:
         self._before = (0, 0)  # good and failed of the earlier rounds
 
     def go_on(self, schema: str) -> Operation[None]:
-        """Look what has become of the jobs, and retry the next ones if it is time."""
+        """Check the retried jobs, and retry the next ones if it is time."""
         if self._round:
             good, failed = yield from commands.retried(schema, self._round)
             if sum(self._before) + good + failed != self.good + self.failed:
@@ -88,15 +88,15 @@ class Canary:
 
     @property
     def text(self) -> str:
-        """How far it is, as text."""
-        said = f"{self.retried:,} of {self.total:,} retried: {self.good:,} went well, {self.failed:,} failed again"
+        """The progress, as text."""
+        progress = f"{self.retried:,} of {self.total:,} retried: {self.good:,} went well, {self.failed:,} failed again"
         if self.left:
-            said += f", {self.left:,} left alone"
+            progress += f", {self.left:,} left alone"
         if self.state == "stopped":
-            said += f". Stopped: {self.total - self.retried - self.left:,} jobs stay dead"
+            progress += f". Stopped: {self.total - self.retried - self.left:,} jobs stay dead"
         elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
-            said += (
-                f". No run has ended for {_STILL_S:g} s: if these jobs are not that long, `supervisor status` shows"
+            progress += (
+                f". No run has ended for {_STILL_S:g} s: if these jobs should be faster, `supervisor status` shows"
                 " whether a provider is away, a queue is paused or workers are missing"
             )
-        return said
+        return progress

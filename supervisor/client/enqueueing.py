@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.db.queries.enqueue import Answer, Bulk
+    from supervisor.db.queries.enqueue import Bulk, EnqueueAnswer
     from supervisor.model.payload import JsonText
 
 __all__ = [
@@ -198,11 +198,11 @@ def enqueue_batch(
     where, word = queue_schema(schema), _conflict_word(on_conflict)
     adapter = adapters.of(conn)
 
-    def steps() -> Operation[EnqueuedBatch]:
+    def operation() -> Operation[EnqueuedBatch]:
         answers = yield from _bulk(adapter, where, listed, last, word)
         return EnqueuedBatch(answers[:-1], answers[-1])
 
-    return adapter.run(steps())
+    return adapter.run(operation())
 
 
 class _Client:
@@ -257,7 +257,7 @@ def _bulk(
         return (yield from enqueue_sql.many(schema, bulk, lambda answers: _judge(_all(jobs, last), word, answers)))
 
 
-def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[Answer]) -> list[Enqueued]:
+def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[EnqueueAnswer]) -> list[Enqueued]:
     """Return the answers for the caller. Raise UniqueConflict if a key was taken and the caller asked for the error."""
     if word == "raise":
         taken = [(job.unique_key, job_id) for job, (job_id, created) in zip(jobs, answers, strict=True) if not created]

@@ -4,7 +4,7 @@
     cancel_jobs(conn, queue="bulk", older_than=timedelta(days=1))
     cancel_jobs(conn, kind="report", force=True)                # ends running jobs that do not stop within 5 s
     retry_jobs(conn, kind="email.welcome")                      # retries dead jobs
-    retry_jobs(conn, failure="3a3b0ba566eb")                    # those that are dead of one failure
+    retry_jobs(conn, failure="3a3b0ba566eb")                    # dead jobs with this failure
     release_order(conn, job)                                    # a dead job holds its ordering key: free the key
     answer_step(conn, job, "charge", again=True)                # a step is in doubt: say what became of it
 
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Cancelled", "Retried", "answer_step", "cancel_jobs", "release_order", "retry_jobs"]
 
-Jobs: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
+JobsOrIds: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
 Living: TypeAlias = Literal["queued", "running"]
 Ended: TypeAlias = Literal["dead", "cancelled"]
 
@@ -84,7 +84,7 @@ class Retried(NamedTuple):
 @overload
 def cancel_jobs(
     conn: UserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -99,7 +99,7 @@ def cancel_jobs(
 @overload
 def cancel_jobs(
     conn: AsyncUserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -113,7 +113,7 @@ def cancel_jobs(
 ) -> Coroutine[Any, Any, Cancelled]: ...
 def cancel_jobs(
     conn: UserConn | AsyncUserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -147,7 +147,7 @@ def cancel_jobs(
     wanted = _filter(jobs, kind, queue, status, ("queued", "running"), older_than, key, dry_run=dry_run)
     ids = [] if jobs is None else _ids(jobs)
 
-    def steps() -> Operation[Cancelled]:
+    def operation() -> Operation[Cancelled]:
         if wanted is None:
             return _became((yield from commands.cancel(where, ids, kill_s=kill_s)).values())
         upto = yield from commands.last_id(where)
@@ -164,13 +164,13 @@ def cancel_jobs(
         yield from commands.for_each(where, wanted, upto, page)
         return _became(became)
 
-    return adapters.of(conn).run(steps())
+    return adapters.of(conn).run(operation())
 
 
 @overload
 def retry_jobs(
     conn: UserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -186,7 +186,7 @@ def retry_jobs(
 @overload
 def retry_jobs(
     conn: AsyncUserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -201,7 +201,7 @@ def retry_jobs(
 ) -> Coroutine[Any, Any, Retried]: ...
 def retry_jobs(
     conn: UserConn | AsyncUserConn,
-    jobs: Jobs | None = None,
+    jobs: JobsOrIds | None = None,
     *,
     kind: str | None = None,
     queue: str | None = None,
@@ -220,7 +220,7 @@ def retry_jobs(
     of one of them, the database raises a unique violation (23505) and no job is put back.
 
     Args:
-        failure: Only jobs that are dead of this failure, as `supervisor jobs failures` names it.
+        failure: Only dead jobs with this failure, as `supervisor jobs failures` names it.
         from_step: A job with steps begins again at this step. It keeps what earlier steps have returned. If it is not
             given, the job begins after the steps that it has finished. Only for jobs that are given by id. If one of
             them has no such step, InvalidJob names the steps that it has, and no job is put back.
@@ -238,7 +238,7 @@ def retry_jobs(
         wanted = replace(wanted, failure=failure)
     ids = [] if jobs is None else _ids(jobs)
 
-    def steps() -> Operation[Retried]:
+    def operation() -> Operation[Retried]:
         if wanted is None:
             return Retried(len((yield from commands.put_back(where, ids, start))), 0)
         upto = yield from commands.last_id(where)
@@ -254,15 +254,15 @@ def retry_jobs(
         yield from commands.for_each(where, wanted, upto, page)
         return Retried(retried, taken)
 
-    return adapters.of(conn).run(steps())
+    return adapters.of(conn).run(operation())
 
 
 @overload
-def release_order(conn: UserConn, jobs: Jobs, *, schema: str | None = None) -> int: ...
+def release_order(conn: UserConn, jobs: JobsOrIds, *, schema: str | None = None) -> int: ...
 @overload
-def release_order(conn: AsyncUserConn, jobs: Jobs, *, schema: str | None = None) -> Coroutine[Any, Any, int]: ...
+def release_order(conn: AsyncUserConn, jobs: JobsOrIds, *, schema: str | None = None) -> Coroutine[Any, Any, int]: ...
 def release_order(
-    conn: UserConn | AsyncUserConn, jobs: Jobs, *, schema: str | None = None
+    conn: UserConn | AsyncUserConn, jobs: JobsOrIds, *, schema: str | None = None
 ) -> int | Coroutine[Any, Any, int]:
     """Free the ordering keys that dead *jobs* hold (`on_dead="hold"`), so that the next job of each key can run.
 
@@ -278,10 +278,10 @@ def release_order(
     where = queue_schema(schema)
     ids = _ids(jobs)
 
-    def steps() -> Operation[int]:
+    def operation() -> Operation[int]:
         return len((yield from commands.release_order(where, ids)))
 
-    return adapters.of(conn).run(steps())
+    return adapters.of(conn).run(operation())
 
 
 @overload
@@ -326,7 +326,7 @@ def answer_step(
 
     Raises:
         InvalidJob: A value is bad, or not exactly one of *value* and *again* is given. Nothing was sent. Or the job has
-            no such step in doubt; the error names those that are. The caller's transaction goes on.
+            no such step in doubt; the error names the steps in doubt. The caller's transaction goes on.
     """
     where = queue_schema(schema)
     [job_id] = _ids([job])
@@ -337,7 +337,7 @@ def answer_step(
     return adapters.of(conn).run(commands.answer_step(where, job_id, step, text))
 
 
-def _start(jobs: Jobs | None, from_step: str | None, from_start: bool) -> commands.Start | None:
+def _start(jobs: JobsOrIds | None, from_step: str | None, from_start: bool) -> commands.Start | None:
     if from_step is None and not from_start:
         return None
     if jobs is None or (from_step is not None and from_start):
@@ -388,7 +388,7 @@ def _filter(
     return Filter(statuses, queue, kind, older_s=older_s, key=key)
 
 
-def _ids(jobs: Jobs) -> list[int]:
+def _ids(jobs: JobsOrIds) -> list[int]:
     listed: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
     ids = [one.id if isinstance(one, Enqueued) else one for one in listed]
     for one in ids:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.db.queries.publish import Answer
+    from supervisor.db.queries.publish import PublishAnswer
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
 
@@ -89,10 +89,10 @@ def publish(
     where, adapter = _place(conn, schema)
     [event] = _traced([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
 
-    def steps() -> Operation[Published]:
+    def operation() -> Operation[Published]:
         return _published((yield from publish_sql.one(where, event)))
 
-    return adapter.run(steps())
+    return adapter.run(operation())
 
 
 @overload
@@ -117,10 +117,10 @@ def publish_many(
             raise InvalidEvent(f"events[{index}]", f"must be a NewEvent, not {type(event).__name__}")
     documents = _documents(_traced(listed), adapter.part_bytes)
 
-    def steps() -> Operation[list[Published]]:
+    def operation() -> Operation[list[Published]]:
         return [_published(answer) for answer in (yield from publish_sql.many(where, documents))]
 
-    return adapter.run(steps())
+    return adapter.run(operation())
 
 
 def _place(conn: object, schema: str | None) -> tuple[str, Adapter]:
@@ -138,7 +138,7 @@ def _traced(events: list[NewEvent]) -> list[NewEvent]:
     return [event.with_headers(context) for event in events] if context else events
 
 
-def _published(answer: Answer) -> Published:
+def _published(answer: PublishAnswer) -> Published:
     return Published(answer[0], UUID(answer[1]))
 
 

@@ -1,4 +1,4 @@
-"""Send a signal: jobs that wait for this name go on, with the value that it brings.
+"""Send a signal: jobs that wait for this name go on, with the value that it carries.
 
     signal(conn, f"approval:{order_id}", {"by": "ann", "ok": True})      # in the transaction that stores the decision
 

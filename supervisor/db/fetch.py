@@ -14,10 +14,10 @@ from psycopg.rows import tuple_row
 
 from supervisor.db.statements import statement
 
-Row: TypeAlias = tuple[Any, ...]
+FetchedRow: TypeAlias = tuple[Any, ...]
 
 
-async def rows(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> list[Row]:
+async def rows(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:
     """The rows of the statement *name*."""
     async with conn.cursor(row_factory=tuple_row) as cur:
         await cur.execute(statement(name, schema), parameters or None)
@@ -30,7 +30,7 @@ async def value(conn: AsyncConnection[Any], schema: str, name: str, /, **paramet
     return found[0][0] if found else None
 
 
-def rows_sync(conn: Connection[Any], schema: str, name: str, /, **parameters: object) -> list[Row]:
+def rows_sync(conn: Connection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:
     """The rows of the statement *name*, on a sync connection."""
     with conn.cursor(row_factory=tuple_row) as cur:
         return cur.execute(statement(name, schema), parameters or None).fetchall()

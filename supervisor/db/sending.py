@@ -1,11 +1,11 @@
-"""Helpers that turn the package's statements into steps for a caller's connection.
+"""Helpers that turn the package's statements into operations for a caller's connection.
 
     rows = yield from ask(schema, "pause_queue", queue=queue, by=by)          a named statement of queries/*.sql
     rows = yield from send(schema, "select {schema}.cancel_job(%s::bigint[])", "{7,8}")
 
 Always true: if the database does not have the schema, SchemaMissing is raised, with every library.
 
-Elsewhere: what a step is (supervisor/adapters/operation.py); the adapters that send steps (supervisor/adapters).
+Elsewhere: what an operation is (supervisor/adapters/operation.py); the adapters that run them (supervisor/adapters).
 """
 
 from __future__ import annotations
@@ -62,9 +62,9 @@ def _quoted(value: str) -> str:
     return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def _sent(schema: str, step: Statement | Copy) -> Operation[Any]:
+def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:
     try:
-        return (yield step)
+        return (yield instruction)
     except Exception as error:
         if sqlstate(error) in _NO_SCHEMA:
             raise SchemaMissing(schema) from error

@@ -12,8 +12,8 @@
     await update.enqueue(conn, Document(id=7, text="..."))
 
 The payload of each job is one item, with its fields as names. What the function returns has one entry for each item, in
-the same order: an exception as the handler of a single job would raise it, or else its result. None means that all are
-done. What it raises counts for all.
+the same order: the job's result, or the exception that a handler of single jobs would raise. None means that all are
+done. An exception that the function raises applies to all jobs.
 
 Always true: an item is checked when it is written and when it is read back, as the parameters of other handlers are.
 

@@ -5,7 +5,7 @@
 
     five fields   minute hour day-of-month month day-of-week
     six fields    a second before them
-    also          names (MON, JAN), ranges, lists, steps, L and LW (last day, last weekday), 1#2, 5L
+    also          names (MON, JAN), ranges, lists, */15, L and LW (last day, last weekday), 1#2, 5L
     in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (read_line)
 
 An entry for only some hours (`30 2 * * *`) follows the local clock: each of its times comes once a day. In spring, some

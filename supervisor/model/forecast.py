@@ -1,4 +1,4 @@
-"""Estimates when a job will run, from what is before it and from the runs of the last minutes.
+"""Estimates when a job will run, from the jobs ahead of it and from the runs of the last minutes.
 
     work before the job   /  slots that it gets   =  its wait  -->  a range for its start
     run times of its kind                                      -->  a range for its end
@@ -6,7 +6,7 @@
 The slots that a job gets are all slots, without those that other queues and earlier priorities keep busy. They are at
 least the slots that its own lane has lately used.
 
-Always true: an answer is a range, or the reason why there is none. The ranges are made so that nine of ten hold.
+Always true: an answer is a range, or the reason why there is none. The ranges are meant to be right nine times in ten.
 
 Elsewhere: the facts (db/queries/forecast.py); the function for programs (client/forecasts.py).
 """
@@ -74,8 +74,8 @@ class ForecastFacts:
         most_running: The queue's max_running.
         rate: How many jobs of the queue may start in a second.
         seen_s: The time that `load` covers.
-        runs_s: Run times of its kind, from the shortest to the longest in even steps. Empty: none has ended lately.
-        runs: How many runs these are of.
+        runs_s: Evenly spaced quantiles of its kind's run times, the shortest first. Empty: none has ended lately.
+        runs: How many runs `runs_s` is based on.
     """
 
     now: float

@@ -157,7 +157,7 @@ def handler(
         needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is away, they
             wait and lose no attempts (docs/outages.md). A name may have arguments, as in "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
-            `job.rehearsal`, and does no harm.
+            `job.rehearsal`, and must do no harm.
 
     Raises:
         InvalidHandler: the function or an option cannot be used, or another function has the kind.

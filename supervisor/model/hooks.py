@@ -199,7 +199,7 @@ def on_worker_start(
         timeout: How long it may take, in seconds or as a timedelta. Then the worker is killed, and another one starts.
 
     Raises:
-        InvalidHook: It has a parameter that nothing gives.
+        InvalidHook: It has a parameter that the worker cannot fill.
     """
 
     def declare(fn: Callable[..., Any], /) -> StartHook[Any]:
@@ -226,9 +226,9 @@ def on_worker_stop(fn: StopFunction) -> StopFunction:
 def middleware(fn: Around) -> Around:
     """Run a generator function around each run of a handler. It gets the Job, and yields once: there the handler runs.
 
-    A plain generator wraps plain and async handlers. An async one too. What the handler raises is raised at the
-    `yield`. If the middleware raises something else, that decides how the run ends. If it raises nothing, the error of
-    the handler still counts. The first middleware that was declared is the outermost.
+    The generator may be plain or async; both sorts wrap plain and async handlers. What the handler raises is raised at
+    the `yield`. If the middleware raises something else, that decides how the run ends. If it raises nothing, the error
+    of the handler still counts. The first middleware that was declared is the outermost.
     """
     hook = Hook(fn, given=1)
     if not hook.yields:

@@ -87,7 +87,7 @@ class Steps(Protocol):
 
 
 Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
-"""Begins a transaction of a library, and gives the psycopg connection that it is on. The end of the block commits."""
+"""Begins a transaction of a library, and yields the psycopg connection that it is on. The end of the block commits."""
 
 
 class RunServices(Protocol):
@@ -164,7 +164,7 @@ class Job:
 
     @property
     def cancelled(self) -> bool:
-        """Whether this run must stop. A plain `def` handler checks this between its steps."""
+        """Whether this run must stop. A plain `def` handler checks this from time to time."""
         return self.services is not None and self.services.cancelled()
 
     @property
@@ -229,14 +229,14 @@ class Job:
             self.services.set_result(value)
 
     def spent(self, cost: int) -> None:
-        """Say what this run has really cost of the rate of its `rate_key`: tokens, bytes or credits.
+        """Report how much of the rate of its `rate_key` this run has really used: tokens, bytes or credits.
 
         The job's `rate_cost` was an estimate. When the run ends, the difference lets the next jobs of the key start
         later or sooner. Give the cost of the whole run; the last call counts. With `job.transaction()`, call this
         before the transaction ends. Jobs without a `rate_key` ignore it.
 
         Raises:
-            ValueError: *cost* is not a whole number from 0 on.
+            ValueError: *cost* is not a whole number of 0 or more.
         """
         if isinstance(cost, bool) or not isinstance(cost, int):
             raise ValueError(f"spent must be a whole number, not {type(cost).__name__}")
@@ -284,7 +284,7 @@ class Job:
         Args:
             name: Names the step in this handler. If it is used again, as in a loop, each use is a step of its own.
             function: Its return annotation says how the value is stored and read back, as for results.
-            find: If the process dies while the function runs, nobody knows whether it has had its effect. Then *find*
+            find: If the process dies while the function runs, it is unknown whether it has had its effect. Then *find*
                 is called first, with the same arguments. It returns the value, `Found(value)`, or None if the function
                 has had no effect and must run again. It raises `InDoubt` if it cannot say.
             attempts: How often the step is tried before its error reaches the handler.
@@ -310,8 +310,8 @@ class Job:
     def sleep(self, name: str, duration: Seconds) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
 
-        The run ends here, and a later run comes back to this line. Await it in an `async def` handler, as all of the
-        following.
+        The run ends here, and a later run comes back to this line. Await it in an `async def` handler, like
+        `sleep_until`, `wait_for` and `gather`.
         """
         return self._steps().sleep(name, duration)
 
@@ -340,7 +340,7 @@ class Job:
         return self._steps().gather(name, jobs)
 
     def step_key(self, name: str) -> str:
-        """Return a key that always is the same for this job and this step, and that no other has.
+        """Return a key that is unique to this job and this step, and the same in every run.
 
         Give it to a provider as its idempotency key. In a loop, it is for the use of *name* that runs, or comes next.
         """

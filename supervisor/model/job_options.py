@@ -33,7 +33,7 @@ MAX_RATE: Final = 1_000_000
 MAX_RATE_OF_COSTS: Final = 1_000_000_000
 MIN_RATE_PERIOD_S: Final = 1.0
 MAX_RATE_PERIOD_S: Final = 366 * 86_400.0
-MIN_RATE_STEP_S: Final = 0.02
+MIN_RATE_GAP_S: Final = 0.02
 MAX_FAIR_WEIGHT: Final = 10
 MAX_PARENTS: Final = 1_000
 _MAX_ID: Final = 2**63 - 1
@@ -142,7 +142,7 @@ def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
         return made
     if "rate_limit" in made:
         check_int("rate_limit", made["rate_limit"], 1, MAX_RATE)
-    if "rate_limit" in made and "rate_period" in made and made["rate_period"] / made["rate_limit"] < MIN_RATE_STEP_S:
+    if "rate_limit" in made and "rate_period" in made and made["rate_period"] / made["rate_limit"] < MIN_RATE_GAP_S:
         found = f"{made['rate_limit']} in {made['rate_period']:g} s"
         raise InvalidJob("rate_limit", f"is {found}, must be one per 20 ms or less")
     return made

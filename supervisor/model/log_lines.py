@@ -1,6 +1,6 @@
 """The lines that are kept of one run's log: its first and its last ones.
 
-    lines of the log --Excerpt.add--> the first 100, the last 100 --Excerpt.text--> JSON --read_lines--> Line
+    lines of the log --Excerpt.add--> the first 100, the last 100 --Excerpt.text--> JSON --read_lines--> LogLine
 
 Always true: lines are numbered as they come, so a gap in the numbers says how many are left out. The text is ASCII, so
 a database of any encoding can store any line. `add` takes no lock: threads and signal handlers log too.

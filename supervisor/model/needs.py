@@ -1,10 +1,10 @@
-"""What a handler needs outside of the database, and which errors say that this is away.
+"""What a handler needs outside of the database, and which errors mean that a need is away.
 
     @handler("invoice.send", needs="stripe")
     @handler("mail.send", needs="smtp:{tenant}")       # {tenant} is an argument of the job
 
-An error says it if it is about a connection, a time limit, or a server that cannot serve now (HTTP 429, 500 and above).
- Its causes (`raise ... from error`) count too. All other errors are the handler's own.
+An error counts if it is about a connection, a time limit, or a server that cannot serve now (HTTP 429, 500 and above).
+Its causes (`raise ... from error`) count too. All other errors are the handler's own.
 
 Always true: finding the names of a job raises nothing; a job whose payload cannot be read needs nothing.
 
@@ -34,7 +34,7 @@ _AWAY: Final = frozenset(
         "SMTPConnectError", "SMTPServerDisconnected", "Timeout", "TransportError",
     }
 )  # fmt: skip
-"""Names of classes by which the usual clients (httpx, requests, aiohttp, smtplib, botocore, ...) say it."""
+"""The exception classes by which common clients (httpx, requests, aiohttp, smtplib, botocore, ...) report an outage."""
 _MISUSED: Final = frozenset({"LocalProtocolError", "UnsupportedProtocol"})
 """Subclasses of these that blame the caller."""
 _ERRNOS: Final = frozenset(
@@ -80,7 +80,7 @@ class Needs:
         )
 
     def lacked(self, payload: str | bytes, error: BaseException) -> str | None:
-        """What the job with this payload lacks, if *error* says so and there is only one thing that it can be."""
+        """The need that the job with this payload lacks, if *error* means an outage and only one need is possible."""
         if not self.names or not says_away(error):
             return None
         names = self.of(payload)

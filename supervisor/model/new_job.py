@@ -3,7 +3,7 @@
     handler.enqueue(...)  --.
     enqueue(kind, {...})  --+--> NewJob --> one row, or one element of a bulk
     NewJob(kind, {...})   --'
-    handler.enqueue_many(...)  ------> Alike: one NewJob and many payloads
+    handler.enqueue_many(...)  ------> SimilarJobs: one NewJob and many payloads
 
 Always true: a NewJob that exists can be stored. Its names, numbers, times and JSON were checked when it was made, so no
 statement fails because of them. The checks never touch the database.
@@ -196,7 +196,7 @@ class NewJob:
     run_at_text: str | None = field(init=False, repr=False, compare=False)
     delay_s: float | None = field(init=False, repr=False, compare=False)
     timeout_s: float | None = field(init=False, repr=False, compare=False)
-    #: The options that were set, of unique_for and those below it, as enqueue_many takes them.
+    #: The options of MORE that were set, as enqueue_many takes them.
     more: Mapping[str, Any] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

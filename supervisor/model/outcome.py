@@ -105,7 +105,7 @@ class Unavailable(Exception):
 
     Args:
         need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
-        retry_after: Seconds or a timedelta for which it wants to be left alone, if it has said so.
+        retry_after: The pause that the provider has asked for, if any; seconds or a timedelta.
         reason: Stored as the error.
     """
 
@@ -140,7 +140,7 @@ class InDoubt(Exception):
 
 
 def is_failure(error: BaseException | None) -> bool:
-    """Whether code in a step has failed with *error*. With some errors it decides what becomes of the job."""
+    """Whether *error* is a failure of a step's code, and not an exception that decides what becomes of the job."""
     decides = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
     return isinstance(error, Exception) and not isinstance(error, decides)
 
@@ -229,7 +229,7 @@ class Outcome:
 
 
 _DEAD_BY: Final = ((InDoubt, "in_doubt"), (InvalidStep, "step"), (SignalTimeout, "signal"), (JobsFailed, "jobs"))
-"""What another attempt cannot help, and the reason that is stored."""
+"""Errors that another attempt cannot fix, each with the reason that is stored."""
 _DONE: Final = Outcome("done")
 _KEPT: Final = Outcome("done", reason="result")
 _EXPIRED: Final = Outcome("expired", reason="expired")

@@ -242,11 +242,11 @@ def _check_depth(depth: int) -> None:
         raise _Refused(f"is nested deeper than {MAX_DEPTH} levels")
 
 
-def _under(step: str | int, item: Any, depth: int) -> Any:
+def _under(segment: str | int, item: Any, depth: int) -> Any:
     try:
         return _plain(item, depth + 1)
     except _Refused as refused:
-        refused.path.append(step if isinstance(step, str) else f"[{step}]")
+        refused.path.append(segment if isinstance(segment, str) else f"[{segment}]")
         raise
 
 

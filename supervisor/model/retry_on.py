@@ -1,13 +1,13 @@
-"""What another attempt depends on: the class of the error.
+"""Decides by the class of an error whether and when a job is tried again.
 
     retry_on={TimeoutError: Backoff(5), ValueError: None}
 
 An entry for a class counts for its subclasses too, and the most specific entry decides. The errors of an exception
 group are judged one by one: if one of them is final, another attempt cannot help; otherwise the longest wait counts.
 
-Always true: the keys are exception classes that do not say themselves what happens to the job.
+Always true: the keys are exception classes that have no fixed outcome.
 
-Elsewhere: errors that say it themselves, such as Retry (outcome.py); which errors are judged (worker/invoke.py).
+Elsewhere: errors with a fixed outcome, such as Retry (outcome.py); which errors are judged (worker/invoke.py).
 """
 
 from __future__ import annotations

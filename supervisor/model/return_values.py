@@ -42,7 +42,7 @@ class Returned:
     """The JSON form of what one function returns.
 
     Args:
-        each: It returns a list, and this is about the entries that are no exceptions.
+        each: The function returns a list. The form applies to each entry that is not an exception.
 
     Raises:
         Unstorable: The return annotation cannot be read, or has no JSON form.

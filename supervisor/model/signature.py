@@ -48,7 +48,7 @@ _CONFIG: Final = ConfigDict(
 _PLAIN_TYPES: Final = frozenset({str, int, bool, NoneType})
 _MAX_PROBLEMS: Final = 5
 _UNKNOWN: Final = ("extra_forbidden", "unexpected_keyword_argument")  # the second one: of a dataclass
-_PLAIN_STEP: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,39}")
+_PLAIN_SEGMENT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,39}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,13 +318,13 @@ def _first_problem(error: ValidationError) -> tuple[str, str]:
     return f"payload.{path}" if path else "payload", reasons.get(problem["type"], f"does not fit ({problem['type']})")
 
 
-def _path(steps: Sequence[str | int]) -> str:
+def _path(segments: Sequence[str | int]) -> str:
     """Return a path into the payload. Keys of a mapping are data, so a key that does not look like a name is not
     shown."""
     text = ""
-    for step in steps:
-        if isinstance(step, int):
-            text += f"[{step}]"
+    for segment in segments:
+        if isinstance(segment, int):
+            text += f"[{segment}]"
         else:
-            text += ("." if text else "") + (step if _PLAIN_STEP.fullmatch(step) else "?")
+            text += ("." if text else "") + (segment if _PLAIN_SEGMENT.fullmatch(segment) else "?")
     return text

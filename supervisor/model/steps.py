@@ -19,7 +19,7 @@ MAX_STEP_BYTES: Final = 1024 * 1024
 MAX_GATHERED: Final = 10_000
 MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
-"""The header of a job that another one gathers, with the id of that one. The result of such a job is always kept."""
+"""The header of a gathered job, with the id of the job that gathers it. A gathered job's result is always kept."""
 GATHERED_FOR_S: Final = 30 * 86_400.0
 """How long the result of a gathered job is kept if its handler has no `result_for`."""
 

@@ -5,7 +5,7 @@
 
 Python cannot skip the body of a `with` block. So the body runs up to here, and nothing in it can write again.
 
-Always true: any use raises AlreadyCommitted. It is no Exception, so handlers do not catch it by accident. Functions
+Always true: any use raises AlreadyCommitted. It is not an Exception, so handlers do not catch it by accident. Functions
 that take a psycopg connection, such as `enqueue`, accept these objects and so end the block too.
 
 Elsewhere: the block (worker/step_transaction.py).
@@ -25,7 +25,7 @@ class _Committed:
 
     @classmethod
     def make(cls) -> Self:
-        """A new one."""
+        """Return an instance, without connecting."""
         return object.__new__(cls)
 
     def __getattribute__(self, name: str) -> Any:

@@ -51,7 +51,7 @@ _NAME: Final = "handlers"
 
 
 class _OnceASecond(logging.Filter):
-    """Lets each message about these pools pass once a second: each of their connections tells each failed try."""
+    """Logs each message about these pools at most once a second. Each connection reports every failed try."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -164,17 +164,17 @@ def connect_sync(conninfo: str, *, statement_timeout_s: float) -> Connection:
 
 def why_not(error: psycopg.Error) -> str:
     """Say why there is no connection. If the password was refused, also say what to do."""
-    said = first_line(error)
-    if "authentication failed" not in said:
-        return said
+    reason = first_line(error)
+    if "authentication failed" not in reason:
+        return reason
     files = ", ".join(source.path for source in secrets.sources())
     if files:
         return (
-            f"{LOGIN_REFUSED} ({said}); the address was read from {files} for this connection: check that the file "
+            f"{LOGIN_REFUSED} ({reason}); the address was read from {files} for this connection: check that the file "
             "has the current password"
         )
     return (
-        f"{LOGIN_REFUSED} ({said}); this process uses the address that it was started with: if the password has "
+        f"{LOGIN_REFUSED} ({reason}); this process uses the address that it was started with: if the password has "
         "changed, restart the process. If SUPERVISOR_DATABASE_URL_FILE names a file with the address, the file is read "
         "again for each connection"
     )

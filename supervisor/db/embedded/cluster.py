@@ -96,11 +96,11 @@ class Cluster:
                 if started.returncode == 0 and self.answers():
                     return False
                 # After a postmaster is killed, its backends live on for a moment and hold its shared memory.
-                said = self._log_since(before)
-                if "shared memory block" not in said or time.monotonic() > deadline:
+                output = self._log_since(before)
+                if "shared memory block" not in output or time.monotonic() > deadline:
                     seconds = round(time.monotonic() - began, 1)
                     raise DatabaseUnavailable(
-                        f"the embedded server did not start: {_tail(said or started.stderr)}", seconds
+                        f"the embedded server did not start: {_tail(output or started.stderr)}", seconds
                     )
             elif time.monotonic() > deadline:
                 raise DatabaseUnavailable(
@@ -169,14 +169,14 @@ class Cluster:
         env = {key: value for key, value in os.environ.items() if not key.startswith(("PG", "LC_", "LANG"))}
         argv = [str(self.programs / program), *words]
         # Output goes to a file, not to a pipe: the server would keep the pipe open, and we would wait until it ends.
-        with tempfile.TemporaryFile("w+", errors="replace") as said:
+        with tempfile.TemporaryFile("w+", errors="replace") as output:
             as_user = self.account.as_user() if self.account else AsUser(user=None, group=None, extra_groups=None)
             code = subprocess.call(
-                argv, env=env, cwd="/", stdin=subprocess.DEVNULL, stdout=said, stderr=said, **as_user
+                argv, env=env, cwd="/", stdin=subprocess.DEVNULL, stdout=output, stderr=output, **as_user
             )
-            said.seek(0)
-            return subprocess.CompletedProcess(argv, code, "", said.read())
+            output.seek(0)
+            return subprocess.CompletedProcess(argv, code, "", output.read())
 
 
 def _tail(text: str, limit: int = 400) -> str:
-    return " / ".join(text.strip().splitlines()[-4:])[-limit:] or "it said nothing"
+    return " / ".join(text.strip().splitlines()[-4:])[-limit:] or "it printed nothing"

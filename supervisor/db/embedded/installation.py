@@ -70,9 +70,9 @@ def server_account() -> Account | None:
         subprocess.run(["useradd", "--system", SYSTEM_USER], check=True, capture_output=True, text=True)
         return _account()
     except (OSError, KeyError, subprocess.CalledProcessError) as exc:
-        said = getattr(exc, "stderr", None) or exc
+        reason = getattr(exc, "stderr", None) or exc
         raise DatabaseUnavailable(
-            f"PostgreSQL does not run as root, and system user {SYSTEM_USER} could not be made ({said}): "
+            f"PostgreSQL does not run as root, and system user {SYSTEM_USER} could not be made ({reason}): "
             f"add it, run as another user, or set SUPERVISOR_DATABASE_URL",
             0.0,
         ) from exc

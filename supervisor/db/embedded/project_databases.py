@@ -4,8 +4,8 @@ A project is the nearest directory, from the current one upwards, that has a pyp
 a repository. If there is none, it is the directory where the command runs. The database's name is made from the
 project's path, and its comment holds the path.
 
-Always true: in release 0.1.0 all projects shared the server's first database. If jobs are stored there, all projects go
-on using it, so that no stored job disappears.
+Always true: if the server's first database has the queue's tables (release 0.1.0 puts them there), all projects use
+that database, so that no stored job disappears.
 """
 
 import hashlib

@@ -71,8 +71,8 @@ class Search:
         says: Text that must occur in the payload, in its JSON text or in one of its strings. Case does not matter.
         error: Text that must occur in the last error. Case does not matter.
         within_s: The job has ended at most so long before `at`. If it has not ended, it was added since then.
-        at: The second since 1970 in which an operator was asked; None: now. Jobs that have ended later do not match.
-            In a search for running jobs only, nor do those that have started later.
+        at: The second since 1970 in which an operator was asked to confirm; None: now. Jobs that have ended later do
+            not match. In a search for running jobs only, nor do those that have started later.
     """
 
     wanted: Filter
@@ -84,11 +84,11 @@ class Search:
 
     @property
     def narrow(self) -> bool:
-        """Whether perhaps only few of the jobs match, so that many rows must be read for a page."""
+        """Whether the search may match so few jobs that many rows must be read for a page."""
         statuses = set(self.wanted.statuses)
         rare = statuses.isdisjoint(
             {"queued", "dead", "done"}
-        )  # beside queued ones few run; beside dead, few are cancelled
+        )  # far fewer jobs are running than queued, and fewer are cancelled than dead
         wanted = self.wanted
         others = (wanted.queue, wanted.kind, wanted.failure, wanted.scheduled, self.holds, self.says)
         return rare or any(part is not None for part in (*others, self.error, self.within_s))

@@ -22,7 +22,7 @@ LOCK_WAIT_MS: Final = 3000
 
 
 class SwitchRefused(SupervisorError):
-    """New events take the same way as before. The message says why, and what to do."""
+    """The switch did not happen. The message says why, and what to do."""
 
 
 class DebeziumState(NamedTuple):
@@ -37,7 +37,7 @@ class DebeziumState(NamedTuple):
         kept_bytes: The write-ahead log that the slot keeps.
         heartbeat_s: The age of the last heartbeat. None if there was none.
         lag_s: No event in the log has waited longer than this. None if there was no heartbeat.
-        confirmed: A heartbeat has made the whole way to the broker.
+        confirmed: A heartbeat has reached the broker.
     """
 
     name: str

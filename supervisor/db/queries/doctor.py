@@ -1,7 +1,7 @@
 """Facts for the doctor. Each question is one statement, with limits on rows and time, in a transaction of its own.
 
-    doctor/ --asks--> this module --> doctor.sql        the state of the server and of the schema
-                                  --> database_health.py         sizes, dead rows, snapshots, slots
+    doctor/ --asks--> this module --> doctor.sql           the state of the server and of the schema
+                                  --> database_health.py   sizes, dead rows, snapshots, slots
 
 Always true: after a question that fails, the connection can be used for the next one. No statement reads more rows than
 its limit or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one.
@@ -161,7 +161,7 @@ class Asker:
         self._patience = str(int(patience_s * 1000))
 
     async def pooled(self) -> bool:
-        """Whether the connection leads through a pooler. Then another session answers than the pooler has reported."""
+        """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
         [[pid]] = await self._rows("doctor_pid")
         return bool(pid != self._conn.info.backend_pid)
 

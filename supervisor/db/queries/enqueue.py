@@ -1,4 +1,4 @@
-"""Steps that add checked jobs on a caller's connection (supervisor/db/sending.py).
+"""Operations that add checked jobs on a caller's connection (supervisor/db/sending.py).
 
     one    select ... enqueue(...)              one round trip
     many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A batch needs a second one,
@@ -32,7 +32,7 @@ from supervisor.model.payload import EMPTY, JsonText
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
 
-Answer: TypeAlias = "tuple[int, bool]"
+EnqueueAnswer: TypeAlias = "tuple[int, bool]"
 T = TypeVar("T")
 
 #: Usual values are written into the statement's text. This costs no more than leaving them out.
@@ -127,7 +127,7 @@ class Bulk:
         return self.undoable or self.last is not None or len(self.documents) > 1
 
 
-def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[Answer]:
+def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
     """Add one job like *like*, with *payload* instead of its own. Return (id, created)."""
     if "after" in like.more:
         refuse((yield from send(schema, ASK, question([like], on_conflict))), ("",))
@@ -135,7 +135,7 @@ def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Opera
     return answer((yield from send(schema, text, *args, often=True)))
 
 
-def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Operation[T]:
+def many(schema: str, bulk: Bulk, judge: Callable[[list[EnqueueAnswer]], T]) -> Operation[T]:
     """Add the jobs of *bulk*, all or none, and return what *judge* makes of the answers.
 
     *judge* gets (id, created) for each job, in their order, with the last job at the end. If the bulk is undoable and
@@ -145,7 +145,7 @@ def many(schema: str, bulk: Bulk, judge: Callable[[list[Answer]], T]) -> Operati
         refuse((yield from send(schema, ASK, bulk.question)), bulk.fields)
 
     def added() -> Operation[T]:
-        answers: list[Answer] = []
+        answers: list[EnqueueAnswer] = []
         for document in bulk.documents:
             answers += [(row[0], row[1]) for row in (yield from send(schema, MANY, document))]
         if bulk.last is not None:
@@ -334,7 +334,7 @@ def refuse(rows: Sequence[Sequence[Any]], fields: Sequence[str]) -> None:
         raise InvalidJob(f"{fields[int(row[0]) - 1]}{field}", reason)
 
 
-def id_array(answers: Sequence[Answer]) -> str:
+def id_array(answers: Sequence[EnqueueAnswer]) -> str:
     """The ids of *answers* as an array literal."""
     return _literal([job_id for job_id, _ in answers])
 
@@ -343,7 +343,7 @@ def _literal(values: Sequence[int | str]) -> str:
     return "{" + ",".join(map(str, values)) + "}"
 
 
-def answer(rows: Sequence[Row]) -> Answer:
+def answer(rows: Sequence[Row]) -> EnqueueAnswer:
     """Read the one row that the function `enqueue` returns."""
     if not rows:
         raise RuntimeError("the database's function enqueue returned no row")

@@ -5,7 +5,7 @@ counts for its last error. A retried job counts for a week after its last failur
 
 Always true: every count stops at a limit, and so does the number of failures that are read.
 
-Elsewhere: which errors are alike, and who writes them down (functions/058_failures.sql); retrying all jobs of a failure
+Elsewhere: which errors are alike, and how they are stored (functions/058_failures.sql); retrying all jobs of a failure
 (job_commands.py).
 """
 
@@ -28,14 +28,14 @@ _ID: Final = re.compile("[0-9a-f]{12}")
 
 
 class Failure(NamedTuple):
-    """What has gone wrong alike in some jobs.
+    """An error that some jobs have in common.
 
     Attributes:
         id: What `supervisor jobs retry --failure` takes.
         type: The class of the exception, or "".
         message: Its message, with "#" for each word with a digit.
         place: The file and the function that raised it, or "".
-        kind: The kind of the last job that failed so.
+        kind: The kind of the last job with this failure.
         job_id: That job.
         retried: Jobs that were tried again after this failure.
         last_hour: Jobs whose last failure was within the last hour; `hour_before`: within the hour before.
@@ -63,7 +63,7 @@ class Failure(NamedTuple):
 
     @property
     def trend(self) -> str:
-        """Whether more jobs failed so in the last hour than in the hour before: rising, falling, steady, or over."""
+        """Compare the last hour with the hour before: the failure is rising, falling, steady, or over."""
         if not self.last_hour:
             return "over"
         if self.last_hour > 1.5 * self.hour_before:
@@ -81,7 +81,7 @@ def counted(number: int) -> str:
 
 
 def check_failure(name: str, failure: object) -> str:
-    """Return *failure*, or raise InvalidJob for the argument *name* if it is no id of a failure."""
+    """Return *failure*, or raise InvalidJob for the argument *name* if it is not the id of a failure."""
     if not isinstance(failure, str) or not _ID.fullmatch(failure):
         raise InvalidJob(name, "must be the id of a failure: 12 of 0-9 and a-f")
     return failure

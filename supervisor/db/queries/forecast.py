@@ -1,4 +1,4 @@
-"""Reads what forecasts are made of: the runs of the last minutes, and what is before a job.
+"""Reads the input of forecasts: the runs of the last minutes, and the jobs ahead of a job.
 
 Always true: nothing is written for a forecast, and claims do nothing for it. What each statement reads has a limit.
 
@@ -30,7 +30,7 @@ class Recent(NamedTuple):
 
     Attributes:
         load: Their sums.
-        times: For each of these, the run times from the shortest to the longest in even steps.
+        times: For each of these, evenly spaced quantiles of the run times, from the shortest to the longest.
         seen_s: The time that they cover.
     """
 

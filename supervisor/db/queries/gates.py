@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection, errors
 from psycopg.rows import class_row
 
-from supervisor.db.fetch import Row, rows, rows_sync
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.status import PLANS
 from supervisor.db.schema.constants import GATES
 from supervisor.db.statements import statement
@@ -134,6 +134,6 @@ def _milliseconds(seconds: float) -> str:
     return f"{max(1, int(seconds * 1000))}ms"
 
 
-def _gates(answer: list[Row]) -> Gates:
+def _gates(answer: list[FetchedRow]) -> Gates:
     found = {name: Gate(jobs, age or 0.0) for name, jobs, age in answer}
     return Gates({gate: found[gate] for gate in GATES}, {kind: found[kind] for kind in WAITS}, found["notes"].oldest_s)

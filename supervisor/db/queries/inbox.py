@@ -1,4 +1,4 @@
-"""The statements of the inbox: steps for a caller's connection, and functions for the consumer process.
+"""The statements of the inbox: operations for a caller's connection, and functions for the consumer process.
 
 Elsewhere: the public function and its checks (supervisor/client/inbox.py); the SQL functions (functions/120_inbox.sql).
 """

@@ -1,4 +1,4 @@
-"""Steps for commands that reach many jobs: cancel, retry, reschedule, and release an ordering key.
+"""Operations for commands that reach many jobs: cancel, retry, reschedule, and release an ordering key.
 
     for_each(filter, ...) --matching--> ids, page by page --> cancel | retry | reschedule | release_order
 
@@ -120,7 +120,7 @@ def dead_kinds(schema: str, ids: Sequence[int]) -> Operation[list[tuple[int, str
 
 
 def retried(schema: str, ids: Sequence[int]) -> Operation[tuple[int, int]]:
-    """How many of the retried jobs *ids* have ended well, and how many have failed again."""
+    """How many of the retried jobs *ids* have succeeded, and how many have failed again."""
     [row] = yield from ask(schema, "retried", ids=numbers(ids))
     return row[0], row[1]
 
@@ -207,10 +207,10 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Opera
     )
 
 
-def _of_step(steps: Operation[T]) -> Operation[T]:
-    """Send *steps*. If the database knows no such step, raise InvalidJob, and leave the caller's transaction usable."""
+def _of_step(operation: Operation[T]) -> Operation[T]:
+    """Run *operation*. If the job has no such step, raise InvalidJob, and leave the caller's transaction usable."""
     try:
-        answer: T = yield Block(steps)
+        answer: T = yield Block(operation)
         return answer
     except Exception as error:
         if sqlstate(error) != _NO_STEP:

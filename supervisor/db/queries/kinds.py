@@ -26,7 +26,7 @@ async def declare(
 
 
 async def call_back(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> int:
-    """Make jobs of *kinds* due now that were put back because there was no handler. Return how many there were."""
+    """If jobs of *kinds* were put back for lack of a handler, make them due now. Return how many there were."""
     return int(await value(conn, schema, "call_back", kinds=list(kinds)))
 
 

@@ -27,12 +27,12 @@ class Need(NamedTuple):
 
     Attributes:
         state: "watched": some jobs have failed for lack of it, and all may run. "closed": jobs wait, and one at a time
-            probes. "opening": it works again, and ever more jobs run.
+            probes. "opening": it works again, and jobs are admitted in growing groups.
         since: When this state began.
         until: No job probes before this time. None: there is no such time.
         closed_by: Who closed it. None: the failures of jobs.
         waiting: How many jobs wait for it.
-        error: What the failed jobs said. None: it was closed without failures.
+        error: The error of the failed jobs. None: it was closed without failures.
         age_s: How many seconds ago this state began.
     """
 

@@ -219,7 +219,7 @@ async def sweep_ended(
     since: str | None,
     foreign: Iterable[str] = (),
 ) -> SweptSessions:
-    """Release the jobs near the front of these lanes that ended sessions of *parent* still hold.
+    """Release the jobs near the start of these lanes that ended sessions of *parent* still hold.
 
     Args:
         foreign: Kinds that its workers have left to other supervisors.
@@ -378,9 +378,9 @@ async def vacuum(conn: AsyncConnection, schema: str, table: str) -> bool:
     """
     warned: list[str | None] = []
 
-    def note(said: Diagnostic) -> None:
-        if said.severity_nonlocalized == "WARNING":
-            warned.append(said.sqlstate)
+    def note(notice: Diagnostic) -> None:
+        if notice.severity_nonlocalized == "WARNING":
+            warned.append(notice.sqlstate)
 
     conn.add_notice_handler(note)
     try:

@@ -1,4 +1,4 @@
-"""Steps that add checked events on a caller's connection (supervisor/db/sending.py).
+"""Operations that add checked events on a caller's connection (supervisor/db/sending.py).
 
     one    select ... publish(...)              one round trip
     many   select ... publish_many(jsonb)       one statement per part of a bulk
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.model.new_event import NewEvent
 
-Answer: TypeAlias = "tuple[int, str]"
+PublishAnswer: TypeAlias = "tuple[int, str]"
 
 _ONE: Final = """
 select id, event::text
@@ -30,23 +30,23 @@ select id, event::text
 _MANY: Final = "select id, event::text from {schema}.publish_many(%s::jsonb) order by ord"
 
 
-def one(schema: str, event: NewEvent) -> Operation[Answer]:
+def one(schema: str, event: NewEvent) -> Operation[PublishAnswer]:
     """Add one event. Return (id, event id)."""
     args = event.topic, event.payload_json, event.key, event.headers_json, event.event_id_text
     [row] = yield from send(schema, _ONE, *args)
     return row[0], row[1]
 
 
-def many(schema: str, documents: Sequence[str]) -> Operation[list[Answer]]:
+def many(schema: str, documents: Sequence[str]) -> Operation[list[PublishAnswer]]:
     """Add the events of the JSON arrays *documents*, all or none. Return (id, event id) of each, in their order."""
 
-    def added() -> Operation[list[Answer]]:
-        answers: list[Answer] = []
+    def added() -> Operation[list[PublishAnswer]]:
+        answers: list[PublishAnswer] = []
         for document in documents:
             answers += [(row[0], row[1]) for row in (yield from send(schema, _MANY, document))]
         return answers
 
     if len(documents) < 2:
         return (yield from added())
-    answers: list[Answer] = yield Block(added())
+    answers: list[PublishAnswer] = yield Block(added())
     return answers

@@ -98,17 +98,17 @@ class Counting:
 
     @property
     def reading(self) -> bool:
-        """Whether the first step is done, which waits for claims that are under way."""
+        """Whether the first statement is done, which waits for claims that are under way."""
         return self._next != "await_claims"
 
     def step(self, conn: SyncConn, schema: str) -> bool | None:
-        """Send the next statement. Return None if there are more steps.
+        """Send the next statement. Return None if more statements follow.
 
-        After the last step, return whether this count was stored. It is not if the queue was counted already, or if its
-        limit has changed.
+        After the last statement, return whether this count was stored. It is not if the queue was counted already, or
+        if its limit has changed.
 
         Raises:
-            psycopg.Error 55P03: A claim takes long. Call this step again.
+            psycopg.Error 55P03: A claim takes long. Call this method again.
         """
         with Cursor(conn, row_factory=tuple_row) as cur:
             return self._took(cur.execute(*self._statement(schema), prepare=False).fetchone())

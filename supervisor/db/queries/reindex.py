@@ -66,7 +66,7 @@ class Obstacle(NamedTuple):
     """Something that a rebuild would wait for: a lock, another build, a prepared transaction or a transaction.
 
     Attributes:
-        key: Identifies the obstacle, so that a later look recognises the same one.
+        key: Identifies the obstacle, so that a later check recognises the same one.
         age_s: Seconds since the transaction began. None if that is not known.
     """
 
@@ -125,7 +125,7 @@ async def opened(
             raise Pooled
         [[leads]] = await rows(conn, schema, "rebuild_lead")
         if leads:
-            with suppress(errors.InvalidParameterValue):  # not possible on this system: the time limit has to do
+            with suppress(errors.InvalidParameterValue):  # not possible on this system: only the time limit applies
                 await conn.execute(statement("rebuild_watch", schema))
             limits = {"lock_ms": int(lock_s * 1000), "work_ms": int(work_s * 1000)}
             await conn.execute(statement("rebuild_limits", schema), limits)

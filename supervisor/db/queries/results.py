@@ -169,7 +169,7 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
                 break
             yield AwaitNotification(pace.pause(look))
     except GeneratorExit:
-        raise  # the generator is being closed, so no step can be sent
+        raise  # the generator is being closed, so no instruction can be sent
     except BaseException:
         with suppress(Exception):  # if this fails, the registration expires
             yield from ask(schema, "forget_awaited", waiter=waiter, ids=numbers([job_id]))

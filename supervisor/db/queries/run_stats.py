@@ -123,7 +123,7 @@ def sums(conn: Connection, schema: str, chosen: StatsSelection) -> tuple[list[St
 def lines(
     conn: Connection, schema: str, chosen: StatsSelection, names: Sequence[str], *, bars: int
 ) -> dict[str, tuple[list[int], list[int]]]:
-    """The done jobs and the bad ends of each of *names* over time. *bars* must divide the number of periods."""
+    """Count the done and the unsuccessful runs of each of *names* over time. *bars* must divide the period count."""
     found = {name: ([0] * bars, [0] * bars) for name in names}
     bar_s = chosen.points // bars * chosen.period_s
     for name, bar, done, bad in rows_sync(conn, schema, "run_lines", **chosen._asdict(), names=[*names], bar_s=bar_s):

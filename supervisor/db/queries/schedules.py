@@ -1,7 +1,7 @@
 """The statements for cron entries, with one typed function for each.
 
     declare --> plan --> fire, fire, ...      for the service, on its own connections
-    entries, command                          for operators, as steps for a caller's connection
+    entries, command                          for operators, as operations on a caller's connection
 
 Always true: one statement does everything for a firing. If it is sent twice, the second one has no effect.
 

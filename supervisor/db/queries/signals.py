@@ -1,4 +1,4 @@
-"""Steps for sending signals on a caller's connection."""
+"""Operations that send signals on a caller's connection."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ if TYPE_CHECKING:
 
 
 def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]:
-    """Send the signal *name* with *value* (JSON text); whether it is the first one of this name."""
+    """Send the signal *name* with *value* (JSON text). Return whether it is the first one of this name."""
     [row] = yield from ask(schema, "signal", name=name, value=value, keep_s=keep_s)
     return bool(row[0])

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import Connection, errors
 from psycopg.rows import class_row
 
-from supervisor.db.fetch import Row, rows_sync
+from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.statements import statement
 
@@ -151,7 +151,7 @@ def register_lanes(conn: Connection, schema: str) -> None:
         conn.execute(statement("discover", schema))
 
 
-def _patiently(conn: Connection, schema: str, name: str, limit: int) -> list[Row] | None:
+def _patiently(conn: Connection, schema: str, name: str, limit: int) -> list[FetchedRow] | None:
     """The rows of a statement that many dead rows can make slow. None if it took too long."""
     try:
         with conn.transaction():

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from psycopg import AsyncConnection, Connection
 
-from supervisor.db.fetch import Row, rows, rows_sync
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.worker import numbers, quoted, texts
 from supervisor.runtime.sealing import open_, seal
 
@@ -109,7 +109,7 @@ def readable(found: T) -> T:
     return found if found.value is None else found._replace(value=open_(found.value))
 
 
-def _stored(found: Sequence[Row]) -> set[int]:
+def _stored(found: Sequence[FetchedRow]) -> set[int]:
     return {row[0] - 1 for row in found}
 
 

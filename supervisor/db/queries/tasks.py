@@ -1,4 +1,4 @@
-"""Steps for Django tasks on a caller's connection.
+"""Operations for Django tasks on a caller's connection.
 
 Always true: payloads and results are decrypted here (runtime/sealing.py).
 """
@@ -31,6 +31,6 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
 
 
 def may_read(schema: str) -> Operation[bool]:
-    """Whether the caller's role has the right to read jobs. One that may only enqueue has not."""
+    """Whether the caller's role has the right to read jobs. A role that may only enqueue does not."""
     [row] = yield from send(schema, "select has_table_privilege({schema_literal} || '.jobs', 'select')")
     return bool(row[0])

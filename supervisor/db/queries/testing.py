@@ -12,7 +12,7 @@ The service's own statements change the jobs: `work` claims them, and `settle` e
 * Successful runs are acknowledged one by one, and not with the next claim.
 * Time does not pass by itself: `pass_time` moves what waits in steps towards the present.
 
-Elsewhere: sending the steps (supervisor/adapters); running handlers (supervisor/testing).
+Elsewhere: running the operations (supervisor/adapters); running handlers (supervisor/testing).
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ update {schema}.job j
 
 _LET_IN: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
 
-# The job holds no keys then, so nothing is done for those that wait for them.
+# The job then holds no keys, so its end does not affect the jobs that wait for those keys.
 _WITHOUT_KEYS: Final = """
 update {schema}.gated g
    set gate = null, ordering_key = null, concurrency_key = null, concurrency_limit = null,
@@ -129,7 +129,7 @@ returning j.id, j.claims, j.kind, j.queue, j.priority::int, j.payload::text, j.h
           extract(epoch from j.created_at)::float8, extract(epoch from j.run_at)::float8
 """
 
-# Two equal values, which only a commit would check.
+# Two equal values violate a deferred constraint, so the commit fails.
 _NEVER_COMMIT: Final = """
 create temporary table supervisor_rehearsal (never integer unique deferrable initially deferred) on commit drop
 """
@@ -164,14 +164,14 @@ def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[N
 
 
 def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
-    """Seconds until the next job goes on that waits in a step. None if that is unknown of all of them."""
+    """Seconds until the next wait in a step ends. None if no such wait has a known end."""
     rows = yield from send(schema, _NEXT_WAIT, queue, queue)
     seconds: float | None = rows[0][0]
     return seconds
 
 
 def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float]:
-    """Let time pass until the next job goes on that waits in a step, but *seconds* at most.
+    """Let time pass until the next wait in a step ends, but *seconds* at most.
 
     Returns how much has passed for the jobs that wait in steps; 0 if none goes on in this time.
     """
@@ -183,7 +183,7 @@ def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float
 
 
 def let_in(schema: str) -> Operation[None]:
-    """Let all jobs pass their gates that may do so now."""
+    """Admit all jobs that may pass their gates now."""
     yield from send(schema, _UNPACED)
     while True:
         rows = yield from send(schema, _LET_IN)
@@ -334,7 +334,7 @@ def unguard() -> Operation[bool]:
 
 
 def never_commit() -> Operation[None]:
-    """Begin a transaction that may write, and let its commit fail, whoever sends it."""
+    """Begin a transaction that may write, but in which every commit fails."""
     yield Statement("set transaction read write")
     yield Statement(_NEVER_COMMIT)
     yield Statement("insert into supervisor_rehearsal values (1), (1)")

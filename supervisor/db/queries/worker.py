@@ -18,7 +18,7 @@ from psycopg import Connection as SyncConnection
 from pydantic_core import from_json
 
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
-from supervisor.db.fetch import Row, rows, rows_sync
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.db.statements import statement
 from supervisor.model.outcome import Outcome
@@ -196,7 +196,7 @@ async def work(
 
     Args:
         hands: The most jobs to claim from queues with a limit. None: *limit*.
-        slots: How many of the claimed jobs can start at once. The database marks these jobs. None: *limit*.
+        slots: How many of the claimed jobs can start at once. They get had_slot. None: *limit*.
         foreign: Kinds that are left to other supervisors.
         running: For each lane, how many jobs of its queue this worker holds. Without it, the worker gets no jobs of
             queues that have a limit within each worker.
@@ -340,7 +340,7 @@ def finishing(session: int, ends: Sequence[End], keep: int) -> Iterator[tuple[st
         yield "finish", {"session": session, "ids": ids, "claims": claims, "took": took, "keep": keep}, len(acks)
 
 
-def _acked(name: str, answer: list[Row]) -> int:
+def _acked(name: str, answer: list[FetchedRow]) -> int:
     """How many jobs a statement of `finishing` has acknowledged: one returns their ids, the other one their number."""
     return len(answer) if name == "finish_with_results" else int(answer[0][0])
 
@@ -366,7 +366,7 @@ async def say_progress(
 
 
 Cost: TypeAlias = tuple[int, int, int]
-"""What a run has cost of the rate of its key: the job's id, the token, the cost."""
+"""How much of its key's rate a run has used: the job's id, the token, the cost."""
 
 
 async def note_spent(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:

@@ -24,7 +24,7 @@ NEED_GATE: Final = 7
 """`gate_note.gate` of a note that a need must be checked. Jobs that wait for a need are at no gate."""
 
 NEED_HEADER: Final = "supervisor-need:"
-"""With the name of a need after it: the header that says when a job was admitted although the need was closed."""
+"""This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
 
 TURN_GATE: Final = 10
 """`gate_note.gate` of a note that a job with a fair_key is due, and needs a place in its lane."""

@@ -309,7 +309,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "set_schedule": _OPERATOR,
     "unset_schedule": _OPERATOR,
 }
-"""The roles that may execute each function. Only functions that run as the owner call those without a role."""
+"""The roles that may execute each function. Those without a role are for functions that run as the owner."""
 
 
 class RolesRefused(SupervisorError):

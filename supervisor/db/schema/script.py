@@ -5,9 +5,9 @@
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
-Always true: a database to which it was applied is the one that `migrate` makes.
+Always true: the script produces the same schema as `migrate`.
 
-Elsewhere: the same without a text in between (migrate.py); rights (roles.py).
+Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """
 
 from __future__ import annotations
