@@ -15,7 +15,8 @@
 --          finished_at, reason, last_error, waits_for. There is at least one row; its id is null if no job matches.
 -- Place    The column `place` is the id, or the negative id if the ids rise. So the nearest job has the highest place.
 -- Locks    none.
--- Index    job_pkey, dead_letter_pkey, history_id, and failed_job_pkey if a failure is given; each from the given id on, so the cost is the same at any depth.
+-- Index    job_pkey, dead_letter_pkey, history_id, and failed_job_pkey if a failure is given; each from the given id
+--          on, so the cost is the same at any depth.
 --          Each direction has a select of its own, because only a plan for one fixed order can stop early.
 with direction as (
     select case when %(after)s::bigint is null then 1 else -1 end as sign),

@@ -1,4 +1,4 @@
--- debezium_state: read which way events take, and how the connector does.
+-- debezium_state: read which way events take, and the state of the connector.
 --
 -- Returns  one row, with the fields of DebeziumState; none if nothing is set up for Debezium.
 select n.name, m.name is not null, h.slot is not null and m.name is null, m.max_bytes,

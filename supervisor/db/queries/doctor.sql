@@ -58,7 +58,8 @@ select array(select d.day::date
        (select count(*) from (select from {schema}.history_default limit %(limit)s) x)
 
 
--- doctor_ids: read how much of its range each of the queue's sequences has used. Fronts give out no numbers.
+-- doctor_ids: read how much of its range each of the queue's sequences has used. The sequences of fronts give out no
+-- numbers.
 --
 -- Returns  sequence, share from 0 to 1 (null: this role may not see it), its type, whether it cycles.
 -- Locks    none.
@@ -113,7 +114,7 @@ select h.job_id, h.ordering_key,
 --
 -- Params   limit: the most rows read per lane.
 -- Returns  kind, how many jobs of the sample have it, how many of these a worker has put back because it has no
---          handler, and the ids of the keys for want of which workers have put back others.
+--          handler, and the ids of the missing encryption keys that made workers put jobs back.
 -- Locks    none.
 -- Index    job_lane, from the lane's published low-water mark.
 select x.kind, count(*), count(x.unknown_since) filter (where x.key_id is null),

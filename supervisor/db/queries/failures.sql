@@ -2,11 +2,11 @@
 --
 -- Params   most: the limit of each count; a count of most means "or more". kinds: the most kinds of failure that are read.
 --          limit: the most that are returned. within_s: only failures that happened within so many seconds. text: only
---          those with it in "type: message place kind", in any case. Numbers in it match any number, unless it has nothing
---          else. Null matches any. numbers: the pattern of a word with a digit.
--- Returns  failure (its id), type, message, place, kind and id of the last job that failed so, the times of the first and
---          the last failure, how many jobs are dead, how many were tried again, how many failed last within the last hour
---          and within the hour before, and how many kinds of failure match.
+--          those with it in "type: message place kind", in any case. A number in the text matches any number, unless
+--          the text has only numbers. Null matches any. numbers: the pattern of a word with a digit.
+-- Returns  failure (its id), type, message, place, kind and id of the last job with this failure, the times of the
+--          first and the last failure, how many jobs are dead, how many were tried again, how many failed last within
+--          the last hour and within the hour before, and how many kinds of failure match.
 -- Locks    none.
 -- Index    failed_job_last, once per kind of failure, then failed_job_first and failed_job_dead. At most 4 * most entries
 --          per row returned.

@@ -2,7 +2,7 @@
 --
 -- Params   pages: the most pages of today's history that are read, from its end.
 -- Returns  queue, priority, kind, number of runs, seconds that they took together, their times as JSON (from the shortest
---          to the longest in 20 even steps), and the seconds that all these rows cover.
+--          to the longest as 21 evenly spaced quantiles), and the seconds that all these rows cover.
 -- Locks    none.
 -- Index    none: rows are only ever added at the end of a partition, so its last pages hold the latest runs.
 with recent as materialized (

@@ -25,7 +25,7 @@ select d.id, d.kind from {schema}.dead_letter d where d.id = any (%(ids)s::bigin
 -- retried: say what has become of retried jobs.
 --
 -- Params   ids.
--- Returns  one row: how many have ended well or have gone on to wait for something, and how many have failed again. The
+-- Returns  one row: how many have succeeded or have gone on to wait for something, and how many have failed again. The
 --          others have not ended their first run yet.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, need_job_pkey.
@@ -35,7 +35,7 @@ select count(*) filter (where x.queued is null and x.dead is not true or x.queue
  cross join lateral (
        select (select case when j.attempts - (j.lease is not null)::integer > 0 or j.crashes > 0
                                 or j.unknown_since is not null then 'failed'
-                           -- It has run, and waits for its own reasons: not for a provider, and not for a worker.
+                           -- The job has run, and now waits for something other than a provider or a worker.
                            when j.lease is null and j.run_at > now() and j.claims > coalesce((
                                 select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
                                  where e.value ->> 'event' = 'retried'), 0)

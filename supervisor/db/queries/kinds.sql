@@ -8,5 +8,5 @@ select others, is_new from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
 select {schema}.declared_for(array[%(kind)s::text]) -> %(kind)s::text, {schema}.running_kinds()
 
 
--- call_back: make jobs due now that were put back because there was no handler. See functions/065_put_back.sql.
+-- call_back: if jobs were put back for lack of a handler, make them due now. See functions/065_put_back.sql.
 select {schema}.call_back(%(kinds)s::text[])

@@ -1,4 +1,4 @@
--- need_works: report that runs have succeeded which needed something. See functions/049_needs.sql.
+-- need_works: report that runs with these needs have succeeded. See functions/049_needs.sql.
 select {schema}.need_works(%(names)s::text[], %(ages_s)s::float8[])
 
 
@@ -16,5 +16,5 @@ select w.need from {schema}.need_job w where w.job_id = %(id)s and w.waits
 select {schema}.close_need(%(name)s, make_interval(secs => %(for_s)s::float8), coalesce(%(by)s::text, session_user))
 
 
--- open_need: let all jobs run that need something. See functions/049_needs.sql.
+-- open_need: admit all jobs that wait for a need. See functions/049_needs.sql.
 select {schema}.open_need(%(name)s)

@@ -1,7 +1,7 @@
 -- note_steps: store steps that running jobs have begun or ended. See functions/057_steps.sql.
 --
 -- Params   session. Arrays of one length: ids, claims, names, numbers, places, kinds, states, vals, failures, errors, ran_s.
--- Returns  the places in the arrays (from 1) that were stored. If one is missing, the run has lost its job.
+-- Returns  the positions in the arrays (from 1) that were stored. If one is missing, the run has lost its job.
 select * from {schema}.note_steps(
     %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[],
     %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[])

@@ -297,8 +297,8 @@ begin
                     update {schema}.job j set unique_key = p_unique_key where j.id = v_other;
                     perform set_config('lock_timeout', c_callers, true);
                 exception when unique_violation or lock_not_available then
-                    -- Another job took the key while this one ran, or another transaction tries it. So this one goes on
-                    -- holding it in unique_hold.
+                    -- Another job took the key while this one ran, or another transaction is trying to take it. So this
+                    -- job keeps its hold in unique_hold.
                     v_row_holds := false;
                     v_held := true;
                 end;
@@ -442,7 +442,7 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
     v_now      timestamptz;
     v_run_at   timestamptz;
-    v_place    timestamptz;  -- by its fair_key
+    v_place    timestamptz;  -- the job's place in its lane, by its fair_key
     v_declared jsonb;
     v_problem  text;
     v_more     boolean;
@@ -488,8 +488,8 @@ begin
         end if;
     end if;
 
-    -- Most jobs set few options. PostgreSQL prepares every step of an expression again in each transaction. So this
-    -- check has few steps, and covers only what a plain row needs. If it fails, or is null, the full checks follow
+    -- Most jobs set few options. PostgreSQL prepares every part of an expression again in each transaction. So this
+    -- check has few parts, and covers only what a plain row needs. If it fails, or is null, the full checks follow
     -- below.
     if num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, enqueue.ordering_key, enqueue.on_dead,
                     enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period,
@@ -581,8 +581,8 @@ begin
 end
 $fn$;
 
--- An earlier release has installed enqueue with fewer parameters. Two forms would make calls ambiguous. So the old one is
--- dropped, and whoever could call it may call the new one.
+-- The database may have an older form of enqueue with fewer parameters. Two forms would make calls ambiguous. So the
+-- old one is dropped, and every role that could call it may call the new one.
 do $do$
 declare
     v_new constant regprocedure := '{schema}.enqueue(text, jsonb, text, integer, timestamptz, interval, integer, integer, interval, '

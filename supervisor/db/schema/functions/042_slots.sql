@@ -4,7 +4,7 @@
 --     select * from supervisor.set_slots(5, service => 'batch-1');    -- those with this name
 --
 -- Params   slots: 1 to 1000; null: as their settings say. service: a SUPERVISOR_NAME; null: all.
--- Returns  the names of the services that were told.
+-- Returns  the names of the services that get the new value.
 -- When     at the commit. It lasts until the service ends. Fewer slots interrupt no job.
 -- Sends    one notification, which cancels job 0 for older releases. If it is lost, services learn it from their next
 --          heartbeat.

@@ -257,7 +257,7 @@ $fn$;
 --          settings, has locked the queue: nothing waits here, because acknowledgements would wait too. It does not
 --          include the rate; the caller asks pace_of for that. turn, ids, tokens: as held_places; null if the queue has
 --          only a rate.
--- Locks    the queue's row, with SKIP LOCKED, and only if a first look finds a free permit. So claims of a full queue
+-- Locks    the queue's row, with SKIP LOCKED, and only if a first check finds a free permit. So claims of a full queue
 --          write nothing. After the lock a statement of its own reads the permits: a snapshot from before the lock may
 --          not show what the last holder of the lock has written.
 create or replace function {schema}.hold_places(p_queue text)

@@ -44,8 +44,8 @@ $fn$;
 
 -- rate_step: the time from a start of a rate_key to the next one. Internal.
 --
--- Params   p_cost: what the start costs, of the p_limit in each period; null: 1. With debts of the key, it counts for ten
---          periods at most.
+-- Params   p_cost: how much of p_limit the start uses up; null: 1. The cost, with the key's debts, delays the next
+--          start by ten periods at most.
 drop function if exists {schema}.rate_step(integer, interval);
 create or replace function {schema}.rate_step(p_limit integer, p_period interval, p_cost bigint) returns interval
 language sql immutable as $fn$
@@ -228,8 +228,8 @@ $fn$;
 --
 -- Starts   A job starts with its claim, by the database's clock. An admitted job that is not claimed yet may start at
 --          any moment, so no other job is admitted after it. When a run ends, its start is kept in `rate`.
--- Costs    The last start decides when the next one comes, by its cost. What earlier runs have cost more or less than
---          they were reckoned for (rate_owed) is added to that, and is settled with the next start.
+-- Costs    The last start decides when the next one comes, by its cost. The difference between the real and the
+--          estimated cost of earlier runs (rate_owed) is added to that, and is settled with the next start.
 create or replace function {schema}.pass_rate(p_key text) returns bigint[]
 language plpgsql
 set plan_cache_mode = force_generic_plan
@@ -245,7 +245,7 @@ declare
     v_last  timestamptz;
     v_cost  bigint;
     v_owed  bigint[];
-    v_open  bigint;  -- what the job costs that is admitted and not claimed yet; null: there is none
+    v_open  bigint;  -- the cost of the admitted job that is not claimed yet; null: there is none
     v_step  interval;
     v_again timestamptz;
     v_ids   bigint[] := '{}';
@@ -370,7 +370,7 @@ $fn$;
 
 -- pass_notes: take notes that are due, check their gates, and admit the jobs that no longer have to wait.
 --
--- Params   p_from: read notes from this time on. A caller that has read all earlier notes saves the way over their dead
+-- Params   p_from: read notes from this time on. A caller that has read all earlier notes skips their dead
 --          rows, which an old snapshot may keep. p_most: the most notes to take.
 -- Returns  looked: how many notes were taken. let_in: how many jobs were admitted. next_s: seconds until the next note;
 --          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
@@ -616,7 +616,7 @@ begin
 end
 $fn$;
 
--- owe: note that runs of a rate_key have cost more or less than they were reckoned for. Internal.
+-- owe: note that runs of a rate_key have cost more or less than estimated. Internal.
 --
 -- Params   p_gates: the rows of gated of the runs that have ended.
 create or replace function {schema}.owe(p_gates {schema}.gated[]) returns void
@@ -713,8 +713,8 @@ begin
 end
 $fn$;
 
--- parents_ended: leave notes for the jobs that wait for jobs which have left the queue, at the gate of parents or in a
--- step that gathers them. Internal.
+-- parents_ended: these jobs have left the queue, so leave notes for the jobs that wait for them, at the gate of parents
+-- or in a step. Internal.
 --
 -- Call it in a later statement than the one that locked or deleted the rows. Links that this statement cannot see were
 -- committed after that, and a check of these links meets the lock.
@@ -748,7 +748,7 @@ begin
     update {schema}.gated g set gate = case when p_status = 'dead' then {dead_gate} else {cancelled_gate} end
      where g.job_id = p_id
     returning g.* into v_gated;
-    -- It waits in no step any more. If it is retried, its next run begins to wait again.
+    -- The job no longer waits in a step. If it is retried, its next run begins to wait again.
     update {schema}.step s set state = 'woken' where s.job_id = p_id and s.state = 'waiting';
     perform {schema}.freed(
         array[case when v_gated.gate = {cancelled_gate} or not v_gated.ordering_hold then v_gated.ordering_key end],
@@ -789,7 +789,7 @@ begin
 end
 $fn$;
 
--- set_due: change when a job is due that waits at a gate, or that was admitted and has not started. Internal; the
+-- set_due: change the due time of a job that waits at a gate, or that was admitted and has not started. Internal; the
 -- caller has locked the row.
 --
 -- Returns  when it was due before. null: the job is admitted and holds nothing for which others wait; then the caller
@@ -863,8 +863,8 @@ begin
 end
 $fn$;
 
--- cancel_waiting: cancel jobs that wait for dead jobs which are about to be removed, because these can then no longer
--- be retried. Internal; called by prune_dead before it removes them, with its parameters. If a row is locked, its links
+-- cancel_waiting: cancel the children of dead jobs that are about to be removed, because a removed job cannot be
+-- retried. Internal; called by prune_dead before it removes them, with its parameters. If a row is locked, its links
 -- stay.
 drop function if exists {schema}.cancel_waiting(timestamptz, integer);
 create or replace function {schema}.cancel_waiting(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)

@@ -32,7 +32,7 @@ as $fn$
 declare
     c_slack  constant float8 := 0.05;
     v_limit  integer;
-    v_period float8;  -- these in seconds
+    v_period float8;  -- these times are in seconds
     v_step   float8;
     v_ahead  float8;
     v_pace   {schema}.pace;

@@ -3,7 +3,7 @@
 --   enqueue --limit_start--> start_by, and a note for that time --pass_notes--> expire_jobs: cancelled, if it still waits
 --   a claim after that time: work() says so, and the worker ends the job with the event 'expired', without a run
 --
--- What must hold   While a job waits that has a start_by, there is a note for it, or it is claimed. A claimed job that goes
+-- What must hold   While a job with a start_by waits, there is a note for it, or it is claimed. A claimed job that goes
 --                  back before it has started leaves a new note (move).
 
 -- limit_start: set until when jobs must have started. Internal; the caller has just added or locked them.
@@ -32,7 +32,7 @@ begin
 end
 $fn$;
 
--- expire_jobs: cancel those of these jobs that should have started by now and still wait. Internal; called by pass_notes.
+-- expire_jobs: cancel the given jobs that should have started by now and still wait. Internal; called by pass_notes.
 --
 -- Returns  [queue, kind] of each job that was cancelled.
 -- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.

@@ -4,7 +4,7 @@
 --       watched   some jobs have failed. Others run, and their successes are reported (need_works)
 --       closed    several have failed, and none has succeeded since. Workers hold all other jobs that need it. One job
 --                 is admitted every few seconds, to probe
---       opening   a job has succeeded. Ever more are admitted, until all are
+--       opening   a job has succeeded. Growing groups of jobs are admitted, until none waits
 --
 -- What must hold   Only a transaction that holds the need's lock (lock_keys) changes its state. need_works changes ok_at only.
 --                  While a need has a row, there is a note for it that causes the next check, at noted_at or before.
@@ -12,8 +12,8 @@
 --                  began before an outage and succeeded says nothing about it.
 -- A job's own fault   If a job lacks what works for others, that is a failure like any other (lacks_alone).
 
--- lacks_alone: whether a job that has failed for lack of a need has failed so before, and others have succeeded since. Then
--- its failures count. Internal; called by move.
+-- lacks_alone: whether a job lacks a need again although other jobs have succeeded since its last try. Then its
+-- failures count as attempts. Internal; called by move.
 create or replace function {schema}.lacks_alone(p_job {schema}.job, p_need text) returns boolean
 language plpgsql as $fn$
 begin
@@ -27,8 +27,8 @@ $fn$;
 
 -- wait_for_need: note that a job waits for a need, and have the need checked. Internal; called by move.
 --
--- Params   p_tried: whether it has run and failed; else its worker has held it. p_after_s: how long the provider wants to
---          be left alone; null: not known.
+-- Params   p_tried: whether the job has run and failed; otherwise its worker has held it. p_after_s: the pause that the
+--          provider has asked for; null: not known.
 create or replace function {schema}.wait_for_need(p_job {schema}.job, p_need text, p_tried boolean, p_after_s float8) returns void
 language plpgsql as $fn$
 declare
@@ -42,7 +42,7 @@ begin
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
     insert into {schema}.gate_note (gate, key) values ({need_gate}, p_need);
-    -- While others wait, supervisors look often anyway.
+    -- While other jobs wait, supervisors check the need often anyway.
     if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_job.id) then
         perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
     end if;
@@ -78,7 +78,7 @@ begin
     noted as (
         insert into {schema}.gate_note (gate, key) select distinct {need_gate}, h.need from held h)
     select h.id from held h;
-    -- While others wait, supervisors look often anyway.
+    -- While other jobs wait, supervisors check the need often anyway.
     if found and exists (
         select from unnest(p_events, p_needs) as m (event, need)
          where m.event = 'held' and not exists (
@@ -88,9 +88,9 @@ begin
 end
 $fn$;
 
--- admit_needing: let jobs run that wait for a need. Internal; called by pass_need.
+-- admit_needing: admit jobs that wait for a need. Internal; called by pass_need.
 --
--- Mark     Their headers say when they were admitted. So workers run them although the need is closed.
+-- Headers  Each job gets a header with the time of its admission. So workers run them although the need is closed.
 -- Returns  the jobs that were admitted. The caller sends the wake-ups (tell_let_in).
 create or replace function {schema}.admit_needing(p_ids bigint[], p_need text, p_now timestamptz) returns bigint[]
 language plpgsql as $fn$
@@ -124,8 +124,9 @@ $fn$;
 
 -- pass_need: decide about a need, and admit the jobs that may run now. Internal; called by pass_notes, which has locked it.
 --
--- Closed   when three jobs have failed, the first a second ago, and none that began later has succeeded. The second is for
---          the reports of other workers. If the provider has said for how long it is away: at once.
+-- Closed   when three jobs have failed, the first at least a second ago, and no run that began later has succeeded.
+--          That second leaves time for the reports of other workers. If the provider has asked for a pause, the need
+--          closes at once.
 -- Returns  the ids that were admitted. The caller sends the wake-ups.
 create or replace function {schema}.pass_need(p_name text) returns bigint[]
 language plpgsql
@@ -196,14 +197,14 @@ begin
 
     if v_need.state = 'closed' then
         v_again := greatest(v_need.held_until, v_need.stage_at + least(4, 1 + v_need.stage) * interval '1 second');
-        -- Probes that hang, or that no worker claims, must not become many.
+        -- Probes that hang, or that no worker claims, must not pile up.
         v_most := (v_again <= v_now and (v_need.stage_at < v_now - interval '1 minute' or 3 > (
             select count(*) from {schema}.need_job w join {schema}.job j on j.id = w.job_id
              where w.need = p_name and not w.waits and w.since > v_need.closed_at
                and (j.lease is not null or j.run_at <= v_now))))::integer;
         v_again := case when v_again > v_now then v_again else v_now + c_sure end;
     elsif v_need.state = 'opening' then
-        -- The next ones come when one of the last has succeeded, or when none has failed for a while.
+        -- Admit the next group when a job of the last group has succeeded, or when none has failed for a while.
         v_again := v_need.stage_at + interval '2 seconds';
         v_most := case when v_need.ok_at > v_need.stage_at or v_again <= v_now then 4 ^ (v_need.stage + 1) else 0 end;
     end if;
@@ -236,7 +237,7 @@ begin
     if v_ids <> '{}' then
         v_in := {schema}.admit_needing(v_ids, p_name, v_now);
     elsif v_need.state = 'watched' or v_need.since < v_now - interval '1 hour' and v_need.held_until is null then
-        -- Forget the jobs that have ended, and those that have run for so long without lacking it again.
+        -- Forget the jobs that have ended, and those that have not lacked the need for an hour.
         delete from {schema}.need_job w
          where w.need = p_name and not w.waits
            and (w.since < v_now - interval '1 hour' or not exists (select from {schema}.job j where j.id = w.job_id));
@@ -259,8 +260,8 @@ begin
 end
 $fn$;
 
--- recall_needs: have needs checked whose note does not come in time, because the clock was set back or somebody has deleted
--- it. Internal; called by pass_gates.
+-- recall_needs: request a check of each need whose note is late or missing, because the clock was set back or the note
+-- was deleted. Internal; called by pass_gates.
 create or replace function {schema}.recall_needs() returns void
 language sql as $fn$
     insert into {schema}.gate_note (gate, key)
@@ -311,7 +312,7 @@ $fn$;
 --
 -- Columns  name. state: watched (some jobs have failed, all may run), closed, opening. since: when that began. until: no job
 --          probes before this time. closed_by: who closed it; null: the failures of jobs. waiting: how many jobs wait.
---          error: what the failed jobs said.
+--          error: the error of the failed jobs.
 create or replace function {schema}.needs()
 returns table (name text, state text, since timestamptz, until timestamptz, closed_by text, waiting bigint, error text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -351,7 +352,7 @@ begin
 end
 $fn$;
 
--- open_need: let all jobs run that need something, without probes. If it is still away, their failures close it again. A
+-- open_need: admit all jobs that wait for a need, without probes. If it is still away, their failures close it again. A
 -- command of operators.
 --
 -- Returns  whether it was closed or opening.

@@ -36,7 +36,7 @@ $fn$;
 --          p_lookback: read at least this far back from now, because rows are committed later than the time in them.
 --          p_hands: the most jobs to claim from queues with a limit. Such a job holds a permit from its claim on, so it
 --          should start at once. p_tids: the place of each acknowledged row, as its claim returned it; null: not known.
---          p_slots: how many of the claimed jobs can start at once. These jobs are marked: if the worker's machine is
+--          p_slots: how many of the claimed jobs can start at once. They get had_slot: if the worker's machine is
 --          lost, the other jobs may never have started (070_sweep.sql).
 --          p_foreign: kinds that only other supervisors run. Their jobs are left to those, and marks move past them.
 --          '{}': there are none, or the caller's release does not know about this.

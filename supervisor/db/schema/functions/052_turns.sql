@@ -4,10 +4,10 @@
 --   a gate, or a due time --take_turns-->     the same
 --
 -- Places    A claim takes the jobs of a lane in the order of run_at. So claims need not know of keys. The first job of a key
---           gets the place of the job that is next in the lane. Each further one comes a step behind the one before it.
---           So the jobs of each key are equally dense, and the lane takes them in turns. With the weight n the step is n
---           times as short. No place lies in the future.
--- Step      10 microseconds. Jobs are neither added nor claimed faster than that.
+--           gets the place of the job that is next in the lane. Each further one comes one gap after the previous one.
+--           So the jobs of each key are equally dense, and the lane takes them in turns. With the weight n the gap is
+--           divided by n. No place lies in the future.
+-- Gap       10 microseconds. Jobs are neither added nor claimed faster than that.
 -- Concurrent producers do not see each other's jobs, and never wait for each other. Their jobs may get equal places.
 -- Later     A job that is due later gets its place then. A note of {turn_gate} causes that; its key is the job's id.
 
@@ -87,7 +87,7 @@ begin
 end
 $fn$;
 
--- take_turns: give jobs their places that have a fair_key, and have become due. Those that are due later get a note for
+-- take_turns: give due jobs with a fair_key their places. Jobs that are due later get a note for
 -- that time. Internal.
 --
 -- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
@@ -122,7 +122,7 @@ begin
 end
 $fn$;
 
--- give_turn: give a job a fair_key that the caller has just added or replaced, and its place. Internal.
+-- give_turn: set the fair_key and the place of a job that the caller has just added or replaced. Internal.
 create or replace function {schema}.give_turn(p_id bigint, p_key text, p_weight integer) returns void
 language plpgsql as $fn$
 begin

@@ -14,8 +14,8 @@
 --
 -- Params   arrays of one length, with one run per position; each run occurs once. p_progress: a step has ended, so
 --          attempts and crashes are counted anew: this run is the first attempt.
--- Returns  the places in the arrays of the runs that the session still holds; null if there is none, or if the session is
---          closed.
+-- Returns  the positions in the arrays of the runs that the session still holds; null if there is none, or if the
+--          session is closed.
 -- Locks    the rows, in the order of ids.
 create or replace function {schema}.held_runs(p_session bigint, p_ids bigint[], p_claims bigint[], p_progress boolean[])
 returns integer[]
@@ -64,7 +64,7 @@ $fn$;
 --
 -- Params   p_session. Arrays of one length: ids, claims (the runs), names, numbers, places, kinds, states (begun, done,
 --          failed), vals (JSON texts), failures, errors, ran_s (how long the step ran).
--- Returns  the places in the arrays that were stored. If one is missing, the run has lost its job, and must stop.
+-- Returns  the positions in the arrays that were stored. If one is missing, the run has lost its job, and must stop.
 --          Storing a step again changes nothing, so a caller that lost the answer may repeat the call.
 -- Locks    the rows of the jobs, in the order of ids.
 -- Index    job_pkey, step_pkey.
@@ -112,7 +112,7 @@ begin
        set kind = excluded.kind, state = excluded.state, value = excluded.value, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error), ended_at = excluded.ended_at,
            until = null, signal = null,
-           -- A retry looks at all of them again; of a step that is done, some are kept for people.
+           -- A retry checks all gathered jobs again. A done step keeps only some of them, for display.
            jobs = case when excluded.state = 'failed' then s.jobs else s.jobs[1:11] end;
     return query select unnest(v_kept);
 end
@@ -195,8 +195,7 @@ begin
 end
 $fn$;
 
--- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last are usually left
--- last.
+-- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last usually end last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean
 language plpgsql stable
 set plan_cache_mode = force_generic_plan
@@ -239,7 +238,7 @@ begin
 end
 $fn$;
 
--- pass_steps: let jobs go on whose signal has come, or whose gathered jobs have all ended. Internal; called by
+-- pass_steps: resume the jobs whose signal has come, or whose gathered jobs have all ended. Internal; called by
 -- pass_notes.
 --
 -- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits.
@@ -379,7 +378,7 @@ $fn$;
 --
 -- Params   p_step: the name of a step; if it was used several times: the name, '#' and the number of the use.
 --          p_state: only steps in this state; null: in any.
--- Errors   22023 if there is none. The message names those that there are.
+-- Errors   22023 if there is none. The message names the existing steps.
 create or replace function {schema}.named_step(p_id bigint, p_step text, p_state text) returns {schema}.step
 language plpgsql stable as $fn$
 declare

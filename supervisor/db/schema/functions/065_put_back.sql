@@ -78,7 +78,7 @@ begin
 end
 $fn$;
 
--- call_back: make jobs due now that were put back because there was no handler. Now there is one.
+-- call_back: a handler for these kinds has appeared, so make their jobs due now if they were put back.
 --
 -- Moves    queued -> queued, now. The time for which their kind has been unknown starts again. Jobs that wait at a gate
 --          stay there until they may pass.

@@ -27,7 +27,7 @@ begin
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
      where j.id = any (v_back) and j.fair_key is not null having count(*) > 0;
     if v_gated is not null then
-        -- What has failed may have changed: a signal came late, a gathered job was retried.
+        -- The cause of a failure may be gone: a signal came late, or a gathered job was retried.
         delete from {schema}.step s where s.job_id = any (v_gated) and s.state = 'failed' and s.jobs is null;
         update {schema}.step s set state = 'waiting', ended_at = null where s.job_id = any (v_gated) and s.state = 'failed';
         update {schema}.step s set failures = 0 where s.job_id = any (v_gated) and s.state = 'begun';
@@ -161,7 +161,7 @@ begin
          order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id
            for update  -- a weaker lock is not enough: see 046_gate.sql
     loop
-        if v_job.start_by is not null then  -- it keeps as much time as it had from its old due time on
+        if v_job.start_by is not null then  -- the deadline moves with the due time
             v_left := v_job.start_by - coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id),
                                                 greatest(v_job.run_at, v_job.created_at));
             insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);

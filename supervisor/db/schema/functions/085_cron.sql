@@ -89,8 +89,8 @@ $fn$;
 -- declare_schedules: a supervisor declares which kinds it runs and which entries they have. The table of entries is
 -- updated.
 --
--- Params   kinds: all kinds that it runs, with former names of handlers. entries: a JSON array of objects like Entry in
---          supervisor/model/cron.py. ttl_s: for how many seconds this is valid unless it is repeated.
+-- Params   kinds: all kinds that it runs, with former names of handlers. entries: a JSON array of objects like
+--          CronEntry in supervisor/model/cron.py. ttl_s: for how many seconds this is valid unless it is repeated.
 -- Rule     If supervisors define a kind differently, the definition that appeared last applies, until its last
 --          supervisor has stopped. A definition that was away for 15 minutes counts as new. An entry that no valid
 --          definition has is retired. If it comes back, it keeps its next_at, and the ticks in between count as missed.
@@ -180,8 +180,8 @@ $fn$;
 
 -- schedule_job: the job of an entry in the form for enqueue_many. Internal.
 --
--- Params   p_headers: added to the headers of the entry. An entry that an application has added leaves to the handler what
---          was not chosen for it.
+-- Params   p_headers: added to the headers of the entry. If an application has added the entry, the handler decides the
+--          options that the entry does not set.
 create or replace function {schema}.schedule_job(p_row {schema}.schedule, p_headers jsonb) returns jsonb
 language sql immutable as $fn$
     select p_row.options || jsonb_build_object(
@@ -364,7 +364,8 @@ begin
 end
 $fn$;
 
--- check_timing: refuse when an entry cannot be due. Internal. Values that are null are not checked.
+-- check_timing: refuse an invalid expression, time zone or number of missed ticks. Internal. Values that are null are
+-- not checked.
 create or replace function {schema}.check_timing(p_cron text, p_tz text, p_missed integer) returns void
 language plpgsql as $fn$
 declare

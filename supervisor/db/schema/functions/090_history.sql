@@ -26,7 +26,7 @@ begin
             v_made := v_made + 1;
         exception
             when duplicate_table or check_violation then null;
-            -- Acknowledgements wait behind each try, so there is only one. The next call has days of time.
+            -- Acknowledgements wait behind each try, so there is only one. Later calls have days to succeed.
             when lock_not_available then exit;
         end;
     end loop;
@@ -89,9 +89,9 @@ $fn$;
 
 -- prune: remove rows that are too old from every helper table, in short batches.
 --
--- Params   p_reach: if dead and cancelled jobs are kept for different times, only jobs whose time has passed within p_reach
---          are looked for among those of the shorter time. The others of this state are gone already, and the jobs of the
---          other state need not be read again each time. null: all are read.
+-- Params   p_reach: applies if dead and cancelled jobs are kept for different times. For the status with the shorter
+--          time, only jobs that expired within the last p_reach are read. Older ones are gone already, and this avoids
+--          reading the jobs of the other status each time. null: all are read.
 -- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
 create or replace function {schema}.prune(
     p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer

@@ -112,7 +112,7 @@ begin
         begin
             execute format('create table %I.%I partition of %I.outbox_sent for values from (%L) to (%L)',
                            {schema_literal}, v_name, {schema_literal}, (v_day + i)::timestamptz, (v_day + i + 1)::timestamptz);
-            -- The table has no primary key, as the history.
+            -- Like history, the table has no primary key.
             execute format('alter table %I.%I replica identity full', {schema_literal}, v_name);
         exception
             when duplicate_table or check_violation then null;

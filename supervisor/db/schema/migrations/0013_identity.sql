@@ -2,14 +2,15 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 --
--- Under such a publication (change data capture, a logical replica) the server refuses to update or delete what a
--- subscriber could not identify. Only catalogs are changed here: no table is read or written anew.
+-- Under such a publication (change data capture, a logical replica) the server refuses to update or delete rows that a
+-- subscriber could not identify. Only catalogs are changed here: no table is read or rewritten.
 
--- From 18 on a key must not have a generated column. A trigger sets it now (functions/100_publish.sql).
+-- From PostgreSQL 18 on, the key of a published table must not have a generated column. So a trigger sets `part`
+-- (functions/100_publish.sql).
 alter table {schema}.outbox alter column part drop expression if exists;
 
--- These have no key; a new one would be an index on a large table. Partitions of later days get it when they are made
--- (functions/090_history.sql, 120_inbox.sql).
+-- These partitions have no primary key, and adding one would build an index on a large table. Later partitions get
+-- their replica identity when they are created (functions/090_history.sql, 120_inbox.sql).
 do $$
 declare
     v_table regclass;

@@ -2,10 +2,12 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 --
--- had_slot: its worker had a free slot for it when it claimed it. It says something only while the job is leased. Most jobs
--- of a busy queue have none and leave it as it is: a change in a row's last column makes the claim's log record longer.
--- max_crashes may be 0 now. Not valid: what is there has passed a narrower check, so the table is not read while it is
--- locked.
+-- had_slot: the worker had a free slot when it claimed the job. It has a meaning only while the job is leased. Most
+-- claims in a busy queue leave it false. That is cheaper, because a change in a row's last column makes the WAL record
+-- longer.
+--
+-- The new check allows max_crashes = 0. It is `not valid` so that the table is not read while it is locked; its rows
+-- have passed a stricter check.
 alter table {schema}.job
     add column had_slot boolean not null default false,
     drop constraint if exists job_counts_check,

@@ -2,8 +2,8 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
--- The kinds of one set of handlers, each with its options, and until when some supervisor surely has it. During a deploy
--- there are two. functions/025_kinds.sql says which of them counts.
+-- The kinds of one set of handlers, each with its options, valid until expires_at. During a deploy there are two rows.
+-- functions/025_kinds.sql decides which one applies.
 create table {schema}.handler_version (
     digest     text        primary key,
     kinds      jsonb       not null,
@@ -11,8 +11,8 @@ create table {schema}.handler_version (
     expires_at timestamptz not null
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500);
 
--- What counts for jobs that are added by the name of their kind. Only kinds whose handlers declare something are here, and
--- they stay while no supervisor runs.
+-- The options for jobs that are added by the name of their kind. A kind has a row only if its handler declares options.
+-- The rows stay while no supervisor runs.
 create table {schema}.handler (
     kind    text  collate "C" primary key,
     options jsonb not null

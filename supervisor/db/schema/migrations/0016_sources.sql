@@ -2,14 +2,14 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 --
--- Two producers may both count their events from 1. What was noted by its id alone has no source and counts for every
--- source: each row from before this migration, and what `first_seen` notes. Only catalogs are changed in `inbox`: a new
--- key for it would be an index on a large table.
+-- Two producers may both count their events from 1. A row without a source matches its id from every source. Such rows
+-- are older than this migration, or come from `first_seen`. For `inbox` only catalogs change, because a new key would
+-- build an index on a large table.
 alter table {schema}.inbox add column source text collate "C";
 
--- What `receive` and `park_received` note. `select ... from inbox` shows these rows too.
+-- The events that `receive` and `park_received` note. `select ... from inbox` shows these rows too.
 create table {schema}.inbox_received (
-    -- Empty for an event that names no source; a digest of one that is too long for an index.
+    -- The source is empty if the event names none. A source that is too long for an index is stored as a digest.
     primary key (consumer, event_id, source),
     constraint inbox_received_source_check check (octet_length(source) <= 512)
 ) inherits ({schema}.inbox) with (

@@ -2,28 +2,29 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
--- One row for each step that a job has begun. A run that starts anew finds here what it need not repeat. The rows go
--- with the job: into history.steps when it is done, else when its dead letter is removed.
+-- One row for each step that a job has begun. A later run reads here which steps it need not repeat. When the job is
+-- done, its rows move into history.steps. Otherwise they are deleted with its dead letter.
 create table {schema}.step (
     job_id      bigint      not null,
     name        text        collate "C" not null,
-    -- A name that is used again in the same run counts on from 1.
+    -- Counts the uses of this name within a run, from 1.
     number      integer     not null,
     -- Its place in the order in which the job began its steps.
     place       integer     not null,
-    -- What made it: step, transaction, sleep, signal, jobs.
+    -- The kind of step: step, transaction, sleep, signal, jobs.
     kind        text        not null,
-    -- begun: it may or may not have happened. waiting: for a time, a signal or jobs; woken: the wait is over, and the
-    -- next run says how. done. failed: it ended with an error that later runs get again.
+    -- begun: it may or may not have happened. waiting: it waits for a time, a signal or jobs. woken: the wait is over,
+    -- and the next run stores the outcome. done: it succeeded. failed: it ended with an error that later runs get
+    -- again.
     state       text        not null,
-    -- What it returned, as JSON text that keeps the order of names; the error of one that failed.
+    -- The step's return value, or its error if it failed. The type json keeps the order of keys.
     value       json,
     -- How often it has failed since the job was enqueued or retried.
     failures    integer     not null default 0,
     last_error  text,
     began_at    timestamptz not null default clock_timestamp(),
     ended_at    timestamptz,
-    -- While it waits: when it goes on at the latest, the signal or the jobs that it waits for.
+    -- For a waiting step: when the wait ends at the latest, and the signal or the jobs that it waits for.
     until       timestamptz,
     signal      text        collate "C",
     jobs        bigint[],
@@ -35,7 +36,7 @@ create table {schema}.step (
 create index step_signal on {schema}.step (signal, job_id) where state = 'waiting' and signal is not null;
 create index step_waiting on {schema}.step (kind, began_at) where state = 'waiting';
 
--- What a job can wait for by name. The first one of a name counts until it is removed.
+-- Named values that jobs wait for. The first signal of a name applies until it is removed.
 create table {schema}.signal (
     name       text        collate "C" primary key,
     value      json        not null,
@@ -45,11 +46,12 @@ create table {schema}.signal (
 ) with (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000);
 create index signal_expires on {schema}.signal (expires_at);
 
--- A note of 5 says that a job may go on which waits in a step: 's:' and a signal's name, or 'j:' and the job's id.
+-- A note with gate 5 means that a job that waits in a step may go on. Its key is 's:' and a signal's name, or 'j:' and
+-- the job's id.
 alter table {schema}.gate_note drop constraint gate_note_gate_check;
 alter table {schema}.gate_note add constraint gate_note_gate_check check (gate between 1 and 5) not valid;
 
--- gather: the parent of a link is a job that the child has started and waits for. It is cancelled with the child.
+-- gather: the child has enqueued the parent and waits for it. Cancelling the child cancels the parent too.
 alter table {schema}.job_after drop constraint job_after_failed_check;
 alter table {schema}.job_after add constraint job_after_failed_check check (failed in ('hold', 'cancel', 'run', 'gather')) not valid;
 

@@ -2,9 +2,9 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
--- Until when its first run must have been claimed; null for most. Claims do not change it.
+-- The deadline for the claim of the job's first run; null for most jobs. Claims do not change it.
 alter table {schema}.job add column start_by timestamptz;
 
--- A note of 6 says that a job must have started by now. Its key is the job's id.
+-- A note with gate 6 means that a job must have started by now. Its key is the job's id.
 alter table {schema}.gate_note drop constraint gate_note_gate_check;
 alter table {schema}.gate_note add constraint gate_note_gate_check check (gate between 1 and 6) not valid;

@@ -2,7 +2,7 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
--- One row for each thing that a job has lacked lately. While there is none, it works.
+-- One row for each need that a job has lacked lately. A need without a row is taken to work.
 create table {schema}.need (
     name       text collate "C" primary key,
     state      text        not null,
@@ -14,19 +14,19 @@ create table {schema}.need (
     held_until timestamptz,
     -- who closed it; null: the failures of jobs
     closed_by  text,
-    -- when the latest run that needed it and succeeded has begun
+    -- the start of the latest successful run that needed it
     ok_at      timestamptz,
-    -- how many times jobs were admitted in this state, and when they were last
+    -- how many times jobs were admitted in this state, and the last such time
     stage      integer     not null default 0,
     stage_at   timestamptz not null,
     -- the time of the note that causes the next check
     noted_at   timestamptz,
-    -- what the failed jobs said
+    -- the error of the failed jobs
     error      text,
     constraint need_state_check check (state in ('watched', 'closed', 'opening'))
 );
 
--- The jobs that have lacked it, or were held because it was closed. A row stays until its job has ended.
+-- The jobs that have lacked a need, or were held because it was closed. A row stays until its job has ended.
 create table {schema}.need_job (
     job_id     bigint      primary key,
     need       text        collate "C" not null,
@@ -36,13 +36,13 @@ create table {schema}.need_job (
     -- how many of its runs have lacked it in a row, and when the last of them began
     tries      integer     not null,
     began_at   timestamptz,
-    -- from when on the provider wants to be asked again
+    -- the earliest time at which the provider accepts another try
     not_before timestamptz
 );
 create index need_job_waits on {schema}.need_job (need, tries, since) where waits;
 create index need_job_failed on {schema}.need_job (need, began_at) where waits and tries > 0;
 create index need_job_until on {schema}.need_job (need, not_before) where not_before is not null;
 
--- A note of 7 says that a need must be checked. Its key is the need's name.
+-- A note with gate 7 means that a need must be checked. Its key is the need's name.
 alter table {schema}.gate_note drop constraint gate_note_gate_check;
 alter table {schema}.gate_note add constraint gate_note_gate_check check (gate between 1 and 7) not valid;

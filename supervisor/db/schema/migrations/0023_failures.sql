@@ -20,8 +20,8 @@ create index failed_job_last on {schema}.failed_job (failure, at);
 create index failed_job_dead on {schema}.failed_job (failure, dead, job_id);
 create index failed_job_old on {schema}.failed_job (at) where not dead;
 
--- The latest jobs that are dead already: as many as take about a second, since other tables are locked meanwhile. Later
--- versions of this function are in ../functions.
+-- Fill the table from the latest dead jobs. Their number is limited to about a second of work, because other tables are
+-- locked meanwhile. The current version of this function is in ../functions.
 create function {schema}.failure_of(p_error text, out failure text, out type text, out message text, out place text)
 language plpgsql immutable as $fn$
 declare

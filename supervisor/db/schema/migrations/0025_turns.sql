@@ -8,6 +8,6 @@ alter table {schema}.dead_letter add column fair_key text collate "C", add colum
 alter table {schema}.history add column fair_key text collate "C", add column fair_weight smallint;
 create index job_fair on {schema}.job (queue, priority, fair_key, run_at) where fair_key is not null;
 
--- A note of 10 says that a job with a fair_key is due, and needs a place. Its key is the job's id.
+-- A note with gate 10 means that a job with a fair_key is due, and needs a place. Its key is the job's id.
 alter table {schema}.gate_note drop constraint gate_note_gate_check;
 alter table {schema}.gate_note add constraint gate_note_gate_check check (gate between 1 and 7 or gate = 10) not valid;

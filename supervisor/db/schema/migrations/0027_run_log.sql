@@ -6,7 +6,7 @@
 -- table, so writing it never waits for a job, and no job waits for it.
 create table {schema}.run_log (
     job_id     bigint      not null,
-    -- The token of the run. Its attempt would not do: snoozes and retries repeat that number.
+    -- The token of the run. The attempt cannot identify a run: snoozes and retries repeat that number.
     claims     bigint      not null,
     expires_at timestamptz not null,
     -- How many lines the run has logged, also those that are left out.

@@ -2,8 +2,8 @@
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 --
--- Each holds the id of a job. They are sequences because a sequence is written in place and without a lock that lasts: no
--- claim waits for another one, and no old snapshot keeps old values.
+-- Each sequence holds the id of a job. A sequence is written in place, without a lasting lock. So no claim waits for
+-- another one, and no old snapshot keeps old values.
 create sequence {schema}.front_0 minvalue -9223372036854775808;
 create sequence {schema}.front_1 minvalue -9223372036854775808;
 create sequence {schema}.front_2 minvalue -9223372036854775808;

@@ -4,7 +4,7 @@
 
 -- What Debezium captures. The statement that inserts a row also deletes it, so only the log keeps the event.
 create table {schema}.outbox_log (
-    -- The key keeps the delete small in the log, and lets it pass under a publication for all tables.
+    -- The key keeps the delete small in the log, and allows it under a publication for all tables.
     id      bigint primary key,
     topic   text   not null,
     -- JSON text; see kafka_message.
