@@ -200,8 +200,8 @@ def _refused(error: HTTPError, key: str) -> Retry | Cancel:
     """What a status other than 200 means for the job."""
     reason = f"the model's API answered {error.code}"
     with contextlib.suppress(OSError, HTTPException, ValidationError):  # the status is what counts
-        said = Refusal.model_validate_json(error.read(ANSWER_BYTES)).error.message
-        reason += f": {(said.replace(key, '***') if key else said)[:QUOTED_CHARS]}"
+        explanation = Refusal.model_validate_json(error.read(ANSWER_BYTES)).error.message
+        reason += f": {(explanation.replace(key, '***') if key else explanation)[:QUOTED_CHARS]}"
     if error.code in TRY_AGAIN or error.code >= 500:
         return Retry(retry_after(error.headers.get("retry-after"), error.headers.get("date")), reason)
     return Cancel(reason)

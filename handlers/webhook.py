@@ -178,12 +178,12 @@ async def _judge(response: "httpx.Response", host: str) -> None:
     status = response.status_code
     if 200 <= status < 300:
         return
-    said = f"{host} answered {status}{await _quote(response)}"
+    refusal = f"{host} answered {status}{await _quote(response)}"
     if status >= 500 or status in TRY_AGAIN:
-        raise Retry(retry_after(response.headers.get("retry-after"), response.headers.get("date")), said)
+        raise Retry(retry_after(response.headers.get("retry-after"), response.headers.get("date")), refusal)
     if status == 410:
-        raise Cancel(f"{said}: it wants no more of these; remove the subscription")
-    raise Cancel(f"{said}: redirects are not followed; enqueue with the new URL")
+        raise Cancel(f"{refusal}: it wants no more of these; remove the subscription")
+    raise Cancel(f"{refusal}: redirects are not followed; enqueue with the new URL")
 
 
 async def _quote(response: "httpx.Response") -> str:

@@ -40,10 +40,10 @@ def ask(host: str, port: int, path: str) -> tuple[bool, str]:
 
 def chosen_port() -> str:
     """The port that the service found for `auto`; OSError when it has not said so."""
-    told = sorted(Path(os.environ.get("SUPERVISOR_RUN_DIR", "")).glob("parent-*.json"), key=os.path.getmtime)
-    if not told:
+    run_files = sorted(Path(os.environ.get("SUPERVISOR_RUN_DIR", "")).glob("parent-*.json"), key=os.path.getmtime)
+    if not run_files:
         raise OSError("no service has written its port to SUPERVISOR_RUN_DIR: give SUPERVISOR_HEALTH_PORT a number")
-    return str(json.loads(told[-1].read_text())["health_port"])
+    return str(json.loads(run_files[-1].read_text())["health_port"])
 
 
 def main() -> int:
@@ -59,9 +59,9 @@ def main() -> int:
         port = chosen_port() if port == "auto" else port
         ok, text = ask(host, int(port), sys.argv[2] if len(sys.argv) > 2 else "/livez")
         if ok and len(sys.argv) <= 2:
-            ready, told = ask(host, int(port), "/readyz")
-            if not ready and json.loads(told)["state"] == "starting":
-                ok, text = False, told
+            ready, readiness = ask(host, int(port), "/readyz")
+            if not ready and json.loads(readiness)["state"] == "starting":
+                ok, text = False, readiness
     except (OSError, ValueError, KeyError) as error:
         ok, text = False, f"no answer from {host} port {port}: {error!r}"
     print(text[:400])

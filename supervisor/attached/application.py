@@ -53,7 +53,7 @@ class ApplicationService:
 
     def __enter__(self) -> Self:
         from supervisor.attached.keeper import Keeper
-        from supervisor.attached.service_process import Order
+        from supervisor.attached.service_process import ServiceSpec
         from supervisor.db.chosen import database
         from supervisor.db.queries.operator import refusals
         from supervisor.db.schema.migrate import migrate
@@ -67,7 +67,7 @@ class ApplicationService:
                 with refusals(settings.schema_):
                     migrate(self.database_url, settings.schema_)
             if settings.application_service:
-                keeper = Keeper(Order(settings, self.database_url, os.getcwd()), self._start_timeout_s)
+                keeper = Keeper(ServiceSpec(settings, self.database_url, os.getcwd()), self._start_timeout_s)
                 stack.callback(keeper.stop)
                 keeper.start()
             self._stack = stack.pop_all()

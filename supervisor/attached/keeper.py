@@ -15,7 +15,7 @@ import time
 from multiprocessing.connection import Pipe
 from typing import Final
 
-from supervisor.attached.service_process import AttachedProcess, Order, hold, let_go
+from supervisor.attached.service_process import AttachedProcess, ServiceSpec, hold, let_go
 from supervisor.attached.turn import Turn
 from supervisor.errors import SupervisorError
 from supervisor.runtime.secrets import mask
@@ -29,12 +29,12 @@ log = logging.getLogger("supervisor")
 
 
 class Keeper:
-    """The service of *order*. A start that takes longer than *start_timeout_s* has failed."""
+    """The service of *spec*. A start that takes longer than *start_timeout_s* has failed."""
 
-    def __init__(self, order: Order, start_timeout_s: float) -> None:
-        self._order = order
+    def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:
+        self._spec = spec
         self._start_timeout_s = start_timeout_s
-        self._turn = Turn(order.settings)
+        self._turn = Turn(spec.settings)
         self._stopping = threading.Event()
         self._stop_read, self._stop_write = Pipe(duplex=False)
         for end in (self._stop_read, self._stop_write):
@@ -107,7 +107,7 @@ class Keeper:
 
     def _serve(self) -> bool:
         """Run a service to its end. Returns False if that was wanted."""
-        process = AttachedProcess(self._order, self._stop_read)
+        process = AttachedProcess(self._spec, self._stop_read)
         if process.ready(self._start_timeout_s):
             self._turn.note_ready()
             self._begun.set()

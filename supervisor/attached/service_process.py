@@ -53,7 +53,7 @@ def _close_in_fork() -> None:
 os.register_at_fork(after_in_child=_close_in_fork)
 
 
-class Order(NamedTuple):
+class ServiceSpec(NamedTuple):
     """What an attached service is to run.
 
     Attributes:
@@ -72,15 +72,15 @@ class AttachedProcess:
         ServiceNotReady: The system cannot start a process.
     """
 
-    def __init__(self, order: Order, events: Connection) -> None:
-        self._order = order
+    def __init__(self, spec: ServiceSpec, events: Connection) -> None:
+        self._spec = spec
         self._events = events
         ours, theirs = Pipe()
         fd = theirs.fileno()
         try:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", _PROGRAM, str(fd)],
-                cwd=order.directory,
+                cwd=spec.directory,
                 stdin=subprocess.DEVNULL,
                 pass_fds=[fd],
                 start_new_session=True,
@@ -88,7 +88,7 @@ class AttachedProcess:
                 env={
                     PATH_VARIABLE: os.environ.get("PYTHONPATH", ""),
                     **os.environ,
-                    "PYTHONPATH": os.pathsep.join(entry or order.directory for entry in sys.path),
+                    "PYTHONPATH": os.pathsep.join(entry or spec.directory for entry in sys.path),
                 },
             )
         except OSError as error:
@@ -99,7 +99,7 @@ class AttachedProcess:
         self._link = ours
         hold(ours.fileno())
         with contextlib.suppress(ConnectionError):  # it has died already: `ready` finds out
-            ours.send(order)
+            ours.send(spec)
 
     @property
     def pid(self) -> int:
@@ -161,7 +161,7 @@ class AttachedProcess:
     def wait(self) -> int:
         """Return the exit code of a service that stops. It is killed if that takes too long."""
         try:
-            return self._process.wait(stop_budget.needed_s(self._order.settings.drain_timeout_s))
+            return self._process.wait(stop_budget.needed_s(self._spec.settings.drain_timeout_s))
         except subprocess.TimeoutExpired:  # stopped or starved: its workers notice that it is gone, and leave
             self._process.kill()
             return self._process.wait()

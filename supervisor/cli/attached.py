@@ -24,7 +24,7 @@ from supervisor.runtime import exit_codes, log
 from supervisor.runtime.systemd import Systemd
 
 if TYPE_CHECKING:
-    from supervisor.attached.service_process import Order
+    from supervisor.attached.service_process import ServiceSpec
     from supervisor.parent.service import Parent
 
 
@@ -33,12 +33,12 @@ class _Owner:
 
     def __init__(self, link: Connection) -> None:
         self._link = link
-        self._told = False
+        self._reported = False
 
     def tell(self, refusal: SupervisorError | None) -> None:
         """Say that the service is ready, or why it is not. The first call counts."""
-        if not self._told:
-            self._told = True
+        if not self._reported:
+            self._reported = True
             with contextlib.suppress(ConnectionError):
                 self._link.send(refusal)
 
@@ -67,13 +67,13 @@ def main() -> int:
     fd = int(sys.argv[1])
     os.set_inheritable(fd, False)
     link = Connection(fd)
-    order: Order = link.recv()
+    spec: ServiceSpec = link.recv()
     owner = _Owner(link)
-    set_up_log(order.settings)
+    set_up_log(spec.settings)
     try:
-        prepare(order.settings)
-        with database(order.settings, migrated=False):  # an embedded server must not stop before this service
-            return run_parent(order.settings, order.database_url, owner.watch)
+        prepare(spec.settings)
+        with database(spec.settings, migrated=False):  # an embedded server must not stop before this service
+            return run_parent(spec.settings, spec.database_url, owner.watch)
     except SupervisorError as error:
         owner.tell(error)
         log.get_logger("parent").error("supervisor.refused", reason=str(error))

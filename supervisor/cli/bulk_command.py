@@ -80,8 +80,8 @@ def _options(kind: type[JobCommand]) -> Iterator[Parameter]:
     status = selecting.pop("status")
     if len(states) > 1:
         again = "; repeatable" if len(kind.statuses) > 1 else ""
-        said = f"{', '.join(states[:-1])} or {states[-1]}{again}."
-        option = typer.Option("--status", "-s", help=said, show_default=False)
+        help_text = f"{', '.join(states[:-1])} or {states[-1]}{again}."
+        option = typer.Option("--status", "-s", help=help_text, show_default=False)
         yield status.replace(annotation=Annotated[list[str] | None, option])
     yield from selecting.values()
     yield from _parameters(How).values()

@@ -1,4 +1,4 @@
-"""`supervisor demo`: runs 500 jobs, measures each step, and checks the figures."""
+"""`supervisor demo`: runs 500 jobs, measures each stage, and checks the figures."""
 
 import typer
 

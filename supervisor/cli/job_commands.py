@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _GRACE_S = 5.0
 _LONGEST_GRACE_S = 86400.0
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
-_TOLD_ONE_BY_ONE = 20
+_MOST_LISTED = 20
 
 
 class RetryCommand(JobCommand):
@@ -91,7 +91,7 @@ class RetryCommand(JobCommand):
             trial.canary(settings, ids, wanted, self._canary, as_json=as_json)
         return self._rehearse is not None or self._canary is not None
 
-    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
+    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         back, taken = yield from job_commands.retry(schema, batch, self._start)
@@ -130,7 +130,7 @@ class CancelCommand(JobCommand):
         self._kill_s = patience_s if force else None
         self._became: Counter[str] = Counter()
 
-    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
+    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.cancel(schema, batch, kill_s=self._kill_s)
@@ -142,10 +142,10 @@ class CancelCommand(JobCommand):
 
     def tell(self, out: Console) -> None:
         cancelled, asked = self._became["cancelled"], self._became["asked"]
-        told = f", {count(asked)} running and asked to stop" if asked else ""
+        stopping = f", {count(asked)} running and asked to stop" if asked else ""
         if asked and self._kill_s is not None:
-            told += f" within {length(self._kill_s)}"
-        out.print(f"{count(cancelled)} cancelled{told}", style="green" if cancelled + asked else "yellow")
+            stopping += f" within {length(self._kill_s)}"
+        out.print(f"{count(cancelled)} cancelled{stopping}", style="green" if cancelled + asked else "yellow")
 
 
 class RescheduleCommand(JobCommand):
@@ -175,7 +175,7 @@ class RescheduleCommand(JobCommand):
         self._at: datetime | None = None if at is None else read_option("--at", at, point)
         self._moved: dict[int, datetime] = {}
 
-    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
+    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.reschedule(schema, batch, at=self._at, delay_s=self._delay_s)
@@ -186,7 +186,7 @@ class RescheduleCommand(JobCommand):
         return {"rescheduled": [{"id": job_id, "run_at": run_at} for job_id, run_at in self._moved.items()]}
 
     def tell(self, out: Console) -> None:
-        if 0 < len(self._moved) <= _TOLD_ONE_BY_ONE:
+        if 0 < len(self._moved) <= _MOST_LISTED:
             for job_id, run_at in self._moved.items():
                 out.print(f"job {job_id} is due {ago(run_at)}", style="green")
             return
@@ -205,7 +205,7 @@ class ReleaseOrderCommand(JobCommand):
         super().__init__()
         self._released = 0
 
-    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
+    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
 
         done = yield from job_commands.release_order(schema, batch)
@@ -216,5 +216,5 @@ class ReleaseOrderCommand(JobCommand):
         return {"released": self._released}
 
     def tell(self, out: Console) -> None:
-        said = f"{count(self._released)} no longer hold their ordering keys"
-        out.print(said, style="green" if self._released else "yellow")
+        summary = f"{count(self._released)} no longer hold their ordering keys"
+        out.print(summary, style="green" if self._released else "yellow")

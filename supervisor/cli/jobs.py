@@ -127,8 +127,8 @@ def show(
     if decrypt:
         _decrypt(row, steps)
     if as_json:
-        told = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
-        output.print_json({**row, **told, "steps": [_document(step) for step in steps]})
+        outlook = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
+        output.print_json({**row, **outlook, "steps": [_document(step) for step in steps]})
         return
     _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run)
 

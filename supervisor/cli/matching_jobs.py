@@ -43,7 +43,7 @@ class Answered(NamedTuple):
     left: Collection[int] = ()
 
 
-Batch: TypeAlias = "Callable[[list[int]], Operation[None]]"
+ApplyToBatch: TypeAlias = "Callable[[list[int]], Operation[None]]"
 
 
 class JobCommand(ABC):
@@ -68,7 +68,7 @@ class JobCommand(ABC):
         self.left: list[int] = []
 
     @abstractmethod
-    def steps(self, schema: str, batch: list[int]) -> Operation[Answered]:
+    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         """Apply the command to *batch*."""
 
     def instead(self, settings: Settings, ids: list[int] | None, wanted: Filter | None, *, as_json: bool) -> bool:
@@ -148,7 +148,7 @@ def _send(
     command: JobCommand,
     adapter: PsycopgAdapter,
     schema: str,
-    all_of: Callable[[Batch], Operation[None]],
+    all_of: Callable[[ApplyToBatch], Operation[None]],
     total: int | None,
 ) -> list[int]:
     """Run the steps of *all_of*, which apply the command batch by batch. Return the ids that were not found."""
@@ -168,7 +168,7 @@ def _send(
 
         def batch(ids: list[int]) -> Operation[None]:
             nonlocal reached
-            answer = yield from command.steps(schema, ids)
+            answer = yield from command.operation(schema, ids)
             reached += len(answer.done)
             missing.extend(sorted(set(ids).difference(answer.done, answer.left)))
             progress.advance(bar, len(ids))

@@ -78,12 +78,12 @@ def mcp(
 async def _serve(role: ToolAccess, environment: Mapping[str, str]) -> None:
     from mcp.server.stdio import stdio_server
 
-    server = _server(Desk(role, {**os.environ, **environment}), role)
+    server = _server(ToolRunner(role, {**os.environ, **environment}), role)
     async with stdio_server() as (read, write):
         await server.run(read, write, server.create_initialization_options())
 
 
-def _server(desk: Desk, role: ToolAccess) -> Server[Any]:
+def _server(runner: ToolRunner, role: ToolAccess) -> Server[Any]:
     from mcp import types
     from mcp.server.lowlevel import Server
 
@@ -98,12 +98,12 @@ def _server(desk: Desk, role: ToolAccess) -> Server[Any]:
                     input_schema=_schema(tool),
                     annotations=types.ToolAnnotations(read_only_hint=not tool.changes, open_world_hint=False),
                 )
-                for tool in desk.tools.values()
+                for tool in runner.tools.values()
             ]
         )
 
     async def call_tool(_context: Any, params: types.CallToolRequestParams) -> types.CallToolResult:
-        answer = await desk.call(params.name, params.arguments or {})
+        answer = await runner.call(params.name, params.arguments or {})
         return types.CallToolResult(content=[types.TextContent(text=answer.text)], is_error=answer.failed)
 
     instructions = _INSTRUCTIONS + (_CHANGES if role is ToolAccess.OPERATOR else "")
@@ -134,10 +134,10 @@ class CommandOutput(NamedTuple):
     """What a command printed: its document, None if it failed without one, and its lines for people."""
 
     document: dict[str, Any] | None
-    said: list[str]
+    messages: list[str]
 
 
-class Desk:
+class ToolRunner:
     """Carries out the calls of one assistant.
 
     Args:
@@ -180,12 +180,12 @@ class Desk:
         at = len(tool.command.split())
         ran = await self._run([*words[:at], *extra, *words[at:]])
         if ran.document is None:
-            return ToolAnswer("\n".join(ran.said)[-2000:] or "the command failed and gave no reason", failed=True)
+            return ToolAnswer("\n".join(ran.messages)[-2000:] or "the command failed and gave no reason", failed=True)
         document: dict[str, Any] = ran.document
         if tool.changes and code is None:
             document = {"would_be": document, "changed": False, "confirm": self._remember(words)}
-        if ran.said:
-            document = {**document, "said": ran.said}
+        if ran.messages:
+            document = {**document, "said": ran.messages}
         return ToolAnswer(fitted(document, _MOST_CHARS))
 
     def _remember(self, words: list[str]) -> str:
@@ -219,9 +219,11 @@ class Desk:
                 if process.returncode is None:
                     await _stop(process)
         before = "supervisor: "
-        said = [line.removeprefix(before) for line in err.decode(errors="replace").splitlines() if before in line[:12]]
+        messages = [
+            line.removeprefix(before) for line in err.decode(errors="replace").splitlines() if before in line[:12]
+        ]
         last = out.decode().strip().rpartition("\n")[2]  # handlers that are rehearsed may print lines before it
-        return CommandOutput(json.loads(last) if last.startswith("{") else None, said)
+        return CommandOutput(json.loads(last) if last.startswith("{") else None, messages)
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:

@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-_STEPS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
+_CUTS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
 """The longest text and the longest list, from the mildest cut to the hardest."""
 
 
@@ -20,7 +20,7 @@ def fitted(document: Mapping[str, Any], most: int) -> str:
     text = _text(document)
     if len(text) <= most:
         return text
-    for chars, items in _STEPS:
+    for chars, items in _CUTS:
         left_out: dict[str, int] = {}
         short = _shortened(document, chars, items, "", left_out)
         made = _text({**short, "left_out": left_out, "hint": "ask for less: a filter, a lower limit, or one job"})

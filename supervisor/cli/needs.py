@@ -8,7 +8,9 @@ import typer
 
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="What the jobs need, as in needs=...", show_default=False)]
+NeedArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="What the jobs need, as in needs=...", show_default=False)
+]
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
@@ -42,7 +44,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
 
 
 def close(
-    name: Name,
+    name: NeedArgument,
     for_: Annotated[
         str, typer.Option("--for", metavar="TIME", help="For how long, such as 30m, 2h or 3d. Then jobs probe.")
     ] = "1h",
@@ -73,7 +75,11 @@ def close(
 
 
 def open_(
-    name: Name, dry_run: DryRun = False, database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False
+    name: NeedArgument,
+    dry_run: DryRun = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
 ) -> None:
     """Let all jobs run that need something. If it is still away, it closes again."""
     from supervisor.cli import output

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from supervisor.db.queries.queues import QueueSettings
 
-Queue = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
+QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
 _COUNT_S = 10.0
 _AGAIN_S = 0.1
 
@@ -77,7 +77,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
 
 
 def pause(
-    queue: Queue,
+    queue: QueueArgument,
     by: Annotated[
         str | None,
         typer.Option(metavar="NAME", help="Who pauses the queue (default: your user name).", show_default=False),
@@ -99,7 +99,7 @@ def pause(
 
 
 def resume(
-    queue: Queue,
+    queue: QueueArgument,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
@@ -116,7 +116,7 @@ def resume(
 
 
 def set_(
-    queue: Queue,
+    queue: QueueArgument,
     max_running: Annotated[
         int | None,
         typer.Option(metavar="N", help="How many jobs may run at one time in the cluster.", show_default=False),
@@ -157,14 +157,14 @@ def set_(
             _count(conn, where, queue)
         return True
 
-    said = [f"runs at most {max_running} at one time"] if max_running is not None else []
-    said += [f"runs at most {max_per_worker} at one time in each worker"] if max_per_worker is not None else []
-    said += [f"starts at most {output.rate(limit, period_s)}"] if limit is not None else []
-    _send(queue, dry_run, database_url, schema, as_json, command, " and ".join(said), "")
+    phrases = [f"runs at most {max_running} at one time"] if max_running is not None else []
+    phrases += [f"runs at most {max_per_worker} at one time in each worker"] if max_per_worker is not None else []
+    phrases += [f"starts at most {output.rate(limit, period_s)}"] if limit is not None else []
+    _send(queue, dry_run, database_url, schema, as_json, command, " and ".join(phrases), "")
 
 
 def unset(
-    queue: Queue,
+    queue: QueueArgument,
     what: Annotated[
         str | None,
         typer.Option(

@@ -22,7 +22,7 @@ from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.attached.service_process import AttachedProcess, Order
+from supervisor.attached.service_process import AttachedProcess, ServiceSpec
 from supervisor.cli.kinds import import_problem
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
@@ -49,7 +49,7 @@ class _Event(Enum):
 def run_reloading(settings: Settings, database_url: str) -> int:
     """Run the service until a signal stops it or it ends by itself. Returns its exit code."""
     events, wanted = Pipe(duplex=False)
-    service = _Service(Order(settings, database_url, os.getcwd()), events)
+    service = _Service(ServiceSpec(settings, database_url, os.getcwd()), events)
 
     def stop(*_: object) -> None:
         wanted.send_bytes(_STOP)
@@ -66,13 +66,13 @@ def run_reloading(settings: Settings, database_url: str) -> int:
 class _Service:
     """The service that runs now, or none if its handlers cannot be imported."""
 
-    def __init__(self, order: Order, events: Connection) -> None:
-        self._order = order
+    def __init__(self, spec: ServiceSpec, events: Connection) -> None:
+        self._spec = spec
         self._events = events
 
     def run(self) -> int:
         while True:
-            process = AttachedProcess(self._order, self._events)
+            process = AttachedProcess(self._spec, self._events)
             try:
                 code = self._serve(process)
             except HandlersFailed:  # the service has logged the traceback
@@ -103,7 +103,7 @@ class _Service:
         if text == _STOP:
             return _Event.STOP
         log.info("reload.changed", files=text.decode())
-        problem = import_problem(self._order.settings.handlers)
+        problem = import_problem(self._spec.settings.handlers)
         if not problem:
             return _Event.CHANGE
         log.error("reload.refused", reason="the handlers cannot be imported", traceback=problem, did="changed nothing")

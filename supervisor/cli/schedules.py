@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
     from supervisor.db.queries.schedules import Schedule
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The entry's name: KIND, or KIND:NAME.", show_default=False)]
+ScheduleArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="The entry's name: KIND, or KIND:NAME.", show_default=False)
+]
 By = Annotated[
     str | None,
     typer.Option(metavar="NAME", help="Who gives the command (default: your user name).", show_default=False),
@@ -108,7 +110,11 @@ def add(
 
 
 def remove(
-    name: Name, dry_run: DryRun = False, database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False
+    name: ScheduleArgument,
+    dry_run: DryRun = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
 ) -> None:
     """Remove an entry that was added. Entries that a handler declares can be paused instead."""
     from supervisor.cli import output
@@ -127,7 +133,7 @@ def remove(
 
 
 def pause(
-    name: Name,
+    name: ScheduleArgument,
     by: By = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
@@ -146,7 +152,11 @@ def pause(
 
 
 def resume(
-    name: Name, dry_run: DryRun = False, database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False
+    name: ScheduleArgument,
+    dry_run: DryRun = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
 ) -> None:
     """Resume a paused entry. It adds jobs again from its next run on."""
     from supervisor.schedules import check_order, resume_schedule
@@ -159,7 +169,7 @@ def resume(
 
 
 def run(
-    name: Name,
+    name: ScheduleArgument,
     by: By = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
@@ -184,7 +194,7 @@ def run(
 
 
 def set_(
-    name: Name,
+    name: ScheduleArgument,
     cron: Annotated[
         str | None,
         typer.Option(metavar="EXPRESSION", help="Five fields, or six with the second first.", show_default=False),
@@ -226,7 +236,11 @@ def set_(
 
 
 def unset(
-    name: Name, dry_run: DryRun = False, database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False
+    name: ScheduleArgument,
+    dry_run: DryRun = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
 ) -> None:
     """Let the handler's own settings apply again. A paused entry stays paused."""
     from supervisor.schedules import check_order, unset_schedule

@@ -90,15 +90,15 @@ def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, sha
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
         one = Canary(_ids(adapter, schema, ids, wanted), share)
-        told = ""
+        last_printed = ""
         try:
             while True:
                 adapter.run(one.go_on(schema))
                 if one.state != "running":
                     break
-                if one.text != told:
-                    told = one.text
-                    screen.print(told, style="dim", highlight=False)
+                if one.text != last_printed:
+                    last_printed = one.text
+                    screen.print(last_printed, style="dim", highlight=False)
                 time.sleep(LOOK_EVERY_S)
         except KeyboardInterrupt:
             raise CommandFailed(f"interrupted: {one.text}. The others stay dead") from None

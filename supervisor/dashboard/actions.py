@@ -44,18 +44,18 @@ FAILURE_COMMANDS: Final = {
     "stop": "No more of the jobs are retried.",
 }
 SCHEDULE_COMMANDS: Final = {"pause": "pause_schedule", "resume": "resume_schedule", "run": "run_schedule"}
-_NEED_SAID: Final = {
+_NEED_TEXTS: Final = {
     "open_need": "Its jobs run again. If it is still away, they wait again and lose no attempts.",
     "close_need": "Its jobs wait for an hour at most. Running ones go on.",
 }
-_ALL_QUEUES_SAID: Final = {"pause_all": "paused: what runs goes on", "resume_all": "resumed"}
-_SCHEDULE_SAID: Final = {
+_ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: what runs goes on", "resume_all": "resumed"}
+_SCHEDULE_TEXTS: Final = {
     "pause_schedule": "The entry is paused: it adds no jobs.",
     "resume_schedule": "The entry runs again, from its next time on.",
     "run_schedule": "A job of the entry was added.",
 }
 EVENT_COMMANDS: Final = {"replay": outbox_sql.replay, "drop": outbox_sql.drop}
-_EVENTS_SAID: Final = {
+_EVENTS_TEXTS: Final = {
     "replay": "back in the outbox, at their old places; what their keys held back follows.",
     "drop": "dropped: they are never published; what their keys held back goes on.",
 }
@@ -89,8 +89,8 @@ class Done:
     def read(cls, params: QueryParams) -> "Done | None":
         """What `query` has written, or None."""
         of_jobs = (*COMMANDS, *FAILURE_COMMANDS)
-        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_SAID)
-        if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_SAID, *_NEED_SAID, *EVENT_COMMANDS):
+        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS)
+        if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
             return None
         return cls(params["said"], *(_small(params.get(name)) for name in ("done", "asked", "taken", "missing")))
 
@@ -103,21 +103,23 @@ class Done:
         """In words."""
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
-        if self.command in _SCHEDULE_SAID:
+        if self.command in _SCHEDULE_TEXTS:
             return (
-                "A job with its unique key is there: nothing was added." if self.taken else _SCHEDULE_SAID[self.command]
+                "A job with its unique key is there: nothing was added."
+                if self.taken
+                else _SCHEDULE_TEXTS[self.command]
             )
-        if self.command in _ALL_QUEUES_SAID:
-            return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_SAID[self.command]}."
-        if self.command in _NEED_SAID:
-            return _NEED_SAID[self.command]
+        if self.command in _ALL_QUEUES_TEXTS:
+            return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_TEXTS[self.command]}."
+        if self.command in _NEED_TEXTS:
+            return _NEED_TEXTS[self.command]
         if self.command in EVENT_COMMANDS:
-            said = [f"{self.done:,} of the chosen events are {_EVENTS_SAID[self.command]}"] if self.done else []
+            sentences = [f"{self.done:,} of the chosen events are {_EVENTS_TEXTS[self.command]}"] if self.done else []
             if self.missing:
-                said.append(f"{self.missing:,} left alone: not parked any more.")
-            return " ".join(said)
+                sentences.append(f"{self.missing:,} left alone: not parked any more.")
+            return " ".join(sentences)
         if self.command in QUEUE_COMMANDS:
-            told = {
+            queue_texts = {
                 "pause": "The queue is paused: what runs goes on.",
                 "resume": "The queue gives jobs again.",
                 "limit": "The limit is set; it holds as soon as a supervisor has counted what runs.",
@@ -125,7 +127,7 @@ class Done:
                 "rate": "The rate is set; it holds from now on.",
                 "unrate": "The queue has no rate.",
             }
-            return told[self.command]
+            return queue_texts[self.command]
         words = {
             "retry": "put back into the queue",
             "cancel": "cancelled",
@@ -152,7 +154,7 @@ class Done:
 
 
 async def carry_out(answers: SharedAnswers, command: str, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
-    """Carry out *command* on the jobs of *ids*. Raises Refused for what cannot be done."""
+    """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
     if command == "retry":
         back, taken = await _send(answers, lambda schema: job_commands.retry(schema, ids))
         done = Done(command, done=len(back), taken=len(taken), missing=len(ids) - len(back) - len(taken))
@@ -200,7 +202,7 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
 
 
 async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> Done:
-    """Retry all dead jobs of a failure, or try some first. Raises Refused for what cannot be done."""
+    """Retry all dead jobs of a failure, or try some first. Raises RequestRefused for what cannot be done."""
     command = fields.get("order", "")
     if command not in FAILURE_COMMANDS:
         raise RequestRefused(400, f"The command must be one of {', '.join(FAILURE_COMMANDS)}.")
@@ -230,16 +232,16 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
 def _retry_page(conn: Conn, schema: str, wanted: Filter, after: int, upto: int) -> tuple[int, int, int | None]:
     """Retry the next jobs that match *wanted*. Return how many were put back and left alone, and where to go on."""
 
-    def steps() -> Operation[tuple[int, int, int | None]]:
+    def operation() -> Operation[tuple[int, int, int | None]]:
         ids, edge = yield from job_commands.matching(schema, wanted, after=after, upto=upto, most=job_commands.PAGE)
         back, taken = yield from job_commands.retry(schema, ids)
         return len(back), len(taken), edge
 
-    return PsycopgAdapter(conn).run(steps())
+    return PsycopgAdapter(conn).run(operation())
 
 
 async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
-    """Carry out what a form of the queues page says. Raises Refused for what cannot be done."""
+    """Carry out what a form of the queues page says. Raises RequestRefused for what cannot be done."""
     command, queue = fields.get("order", ""), fields.get("queue", "")
     if not queue or "\0" in queue:
         raise RequestRefused(400, "No queue was chosen.")
@@ -253,7 +255,7 @@ async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], 
 
 
 def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) -> Callable[[Conn, str], object]:
-    """What is to be done on a connection. Raises Refused or InvalidQueue before it is."""
+    """What is to be done on a connection. Raises RequestRefused or InvalidQueue before it is."""
     match command:
         case "pause":
             return lambda conn, schema: pause_queue(conn, queue, by=who, schema=schema)
@@ -276,7 +278,7 @@ def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) ->
 
 
 async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
-    """Hold the jobs that need something, or let them run. Raises Refused for what cannot be done."""
+    """Hold the jobs that need something, or let them run. Raises RequestRefused for what cannot be done."""
     command, need = fields.get("order", ""), fields.get("need", "")
     try:
         match command:
@@ -285,7 +287,7 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], w
             case "close_need":
                 await answers.pool.command(lambda conn, schema: close_need(conn, need, by=who, schema=schema))
             case _:
-                raise RequestRefused(400, f"The command must be one of {', '.join(_NEED_SAID)}.")
+                raise RequestRefused(400, f"The command must be one of {', '.join(_NEED_TEXTS)}.")
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
@@ -294,7 +296,7 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], w
 
 
 async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
-    """Carry out what a form of the schedules page says. Raises Refused for what cannot be done."""
+    """Carry out what a form of the schedules page says. Raises RequestRefused for what cannot be done."""
     command, name = SCHEDULE_COMMANDS.get(fields.get("order", "")), fields.get("name", "")
     added = True
     try:
@@ -317,7 +319,7 @@ async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str
 
 
 async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequence[int]) -> Done:
-    """Carry out *command* on the parked events of *ids*. Raises Refused for what cannot be done."""
+    """Carry out *command* on the parked events of *ids*. Raises RequestRefused for what cannot be done."""
     action = EVENT_COMMANDS.get(command)
     if action is None:
         raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")

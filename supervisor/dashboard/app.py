@@ -109,7 +109,7 @@ class Dashboard:
         self._repeats.tell(log.warning, "dashboard.refused", what=what, client=client)
 
     async def form(self, request: Request) -> list[tuple[str, str]]:
-        """The fields of a form. Raises Refused if the form does not come from a page of this dashboard."""
+        """The fields of a form. Raises RequestRefused if the form does not come from a page of this dashboard."""
         fields = await forms.read(request)
         if not self.guard.by_bearer(request) and (why := csrf.refusal(request, self.guard.key, dict(fields))):
             self.refused(request, why)
@@ -117,7 +117,7 @@ class Dashboard:
         return fields
 
     async def command_form(self, request: Request) -> list[tuple[str, str]]:
-        """The fields of a form that sends a command. Raises Refused if the dashboard is read-only."""
+        """The fields of a form that sends a command. Raises RequestRefused if the dashboard is read-only."""
         fields = await self.form(request)
         if self.settings.dashboard_read_only:
             raise RequestRefused(403, "This dashboard is read-only (SUPERVISOR_DASHBOARD_READ_ONLY).")

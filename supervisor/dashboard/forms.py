@@ -12,7 +12,7 @@ _MOST_FIELDS: Final = 1_000
 
 
 async def read(request: Request) -> list[tuple[str, str]]:
-    """The fields of a form, in order. Raises Refused if the form is too large or not urlencoded."""
+    """The fields of a form, in order. Raises RequestRefused if the form is too large or not urlencoded."""
     kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if kind not in ("", "application/x-www-form-urlencoded"):
         raise RequestRefused(400, "Send a form: application/x-www-form-urlencoded.")

@@ -44,7 +44,7 @@ from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
 if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
 
-Answer = Callable[[Request], Awaitable[Page]]
+PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
 _FILTERS = (*jobs.FILTERS, "before", "after")
 _MOST_BACK = 4_000
@@ -53,7 +53,7 @@ _MOST_BACK = 4_000
 def routes(dashboard: "Dashboard") -> list[BaseRoute]:
     """The routes of one dashboard."""
     answers, settings = dashboard.answers, dashboard.settings
-    pages: list[tuple[str, str, str, Answer]] = [
+    pages: list[tuple[str, str, str, PageEndpoint]] = [
         ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
         ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
         ("jobs", "/jobs/all", "/jobs/all.json", lambda request: all_jobs.ask(answers, request.query_params)),
@@ -91,7 +91,7 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
     return found
 
 
-def _shown(dashboard: "Dashboard", name: str, answer: Answer) -> Endpoint:
+def _shown(dashboard: "Dashboard", name: str, answer: PageEndpoint) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         return dashboard.answer(request, await answer(request), here=name)
 

@@ -61,7 +61,7 @@ class Trials:
         }
 
     def start(self, failure: str, what: str) -> None:
-        """Begin a rehearsal or a canary. Raises Refused if one is under way."""
+        """Begin a rehearsal or a canary. Raises RequestRefused if one is under way."""
         earlier = self._found.pop(failure, None)
         if earlier is not None and earlier.running:
             self._found[failure] = earlier
@@ -140,8 +140,8 @@ class Trials:
                 return
             await asyncio.sleep(LOOK_EVERY_S)
 
-    async def _send(self, steps: Operation[Any]) -> Any:
+    async def _send(self, operation: Operation[Any]) -> Any:
         def run(conn: Conn, _: str) -> Any:
-            return PsycopgAdapter(conn).run(steps)
+            return PsycopgAdapter(conn).run(operation)
 
         return await self._answers.pool.command(run)

@@ -1,9 +1,9 @@
-"""Step 4: kill a worker that holds a batch of jobs, and abandon a session.
+"""Stage 4: kill a worker that holds a batch of jobs, and abandon a session.
 
     killed      the parent sees the worker die --> unstarted jobs are queued again at once; the running one is charged
     abandoned   its lease is not renewed and expires --> the reaper queues its jobs again; each is charged
 
-Elsewhere: the other steps (stages.py).
+Elsewhere: the other stages (stages.py).
 """
 
 import asyncio
@@ -31,7 +31,7 @@ class Deaths:
         self._report = setup.report
 
     def run(self) -> None:
-        """Run step 4. The parent recovers the jobs of the killed worker, the reaper those of the abandoned session."""
+        """Run stage 4. The parent recovers the jobs of the killed worker, the reaper those of the abandoned session."""
         self._kill_a_worker()
         self._abandon_a_session()
 

@@ -8,7 +8,7 @@ from typing import Any
 class Figure:
     """One line of the report. `expected` is a value, or a range {"min", "max"} in seconds."""
 
-    step: int
+    stage: int
     key: str
     label: str
     expected: Any
@@ -45,21 +45,21 @@ class DemoReport:
         """Whether all figures were measured and are as expected."""
         return self.failure is None and all(figure.ok for figure in self.figures)
 
-    def equal(self, step: int, key: str, label: str, expected: Any, measured: Any) -> None:
+    def equal(self, stage: int, key: str, label: str, expected: Any, measured: Any) -> None:
         """Add a figure that must equal *expected*."""
-        self.figures.append(Figure(step, key, label, expected, measured, expected == measured))
+        self.figures.append(Figure(stage, key, label, expected, measured, expected == measured))
 
-    def at_least(self, step: int, key: str, label: str, least: int, measured: int) -> None:
+    def at_least(self, stage: int, key: str, label: str, least: int, measured: int) -> None:
         """Add a count that must not be below *least*."""
-        self.figures.append(Figure(step, key, label, f"{least} or more", measured, measured >= least))
+        self.figures.append(Figure(stage, key, label, f"{least} or more", measured, measured >= least))
 
     def within(
-        self, step: int, key: str, label: str, measured: float | None, *, least: float = 0.0, most: float | None = None
+        self, stage: int, key: str, label: str, measured: float | None, *, least: float = 0.0, most: float | None = None
     ) -> None:
         """Add a time in seconds that must lie between two bounds."""
         fits = measured is not None and measured >= least and (most is None or measured <= most)
         shown = None if measured is None else round(measured, 4)
-        self.figures.append(Figure(step, key, label, {"min": least, "max": most}, shown, fits))
+        self.figures.append(Figure(stage, key, label, {"min": least, "max": most}, shown, fits))
 
     def document(self) -> dict[str, Any]:
         """The report as JSON data."""
@@ -69,7 +69,7 @@ class DemoReport:
             "failure": self.failure,
             "figures": [
                 {
-                    "step": figure.step,
+                    "step": figure.stage,
                     "key": figure.key,
                     "label": figure.label,
                     "expected": figure.expected,

@@ -1,4 +1,4 @@
-"""Runs the demo: creates a fresh schema, starts the service, runs the steps and shows the report."""
+"""Runs the demo: creates a fresh schema, starts the service, runs the stages and shows the report."""
 
 import time
 
@@ -26,11 +26,11 @@ def run_lab(database_url: str, console: Console) -> DemoReport:
         )
         try:
             with Screen(console) as screen:
-                steps = Stages(Setup(db, service, screen, report))
-                in_order = (steps.start, steps.enqueue, steps.clear, steps.look, steps.die, steps.stop)
-                for number, step in enumerate(in_order):
+                stages = Stages(Setup(db, service, screen, report))
+                in_order = (stages.start, stages.enqueue, stages.clear, stages.look, stages.die, stages.stop)
+                for number, stage in enumerate(in_order):
                     screen.begin(number)
-                    step()
+                    stage()
         except DemoFailed as error:
             report.failure = str(error)
         finally:

@@ -1,6 +1,6 @@
-"""Shows the steps while the demo runs, and the table of figures at the end.
+"""Shows the stages while the demo runs, and the table of figures at the end.
 
-On a terminal the steps are updated in place. Otherwise each step prints one line when it ends.
+On a terminal the stages are updated in place. Otherwise each stage prints one line when it ends.
 """
 
 import time
@@ -29,7 +29,7 @@ _EVERY_S: Final = 0.08
 
 
 class Screen:
-    """The live view of the steps. Step 0 is the start of the service."""
+    """The live view of the stages. Stage 0 is the start of the service."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -53,14 +53,14 @@ class Screen:
             self._live.update(self._view(), refresh=True)
             self._live.stop()
 
-    def begin(self, step: int) -> None:
-        """Show that *step* begins and the previous one has ended."""
+    def begin(self, stage: int) -> None:
+        """Show that *stage* begins and the previous one has ended."""
         self.end()
-        self._now, self._began, self._bar = step, time.monotonic(), None
+        self._now, self._began, self._bar = stage, time.monotonic(), None
         self.draw(force=True)
 
     def end(self) -> None:
-        """Show that the current step has ended."""
+        """Show that the current stage has ended."""
         if self._now >= 0 and self._now not in self._took:
             self._took[self._now] = time.monotonic() - self._began
             if self._live is None:
@@ -80,25 +80,25 @@ class Screen:
 
     def _view(self) -> RenderableType:
         rows = Table.grid(padding=(0, 1))
-        for step in range(len(TITLES)):
+        for stage in range(len(TITLES)):
             mark: RenderableType = Text("·", style="dim")
-            if step in self._took:
+            if stage in self._took:
                 mark = Text("✓", style="green")
-            elif step == self._now:
+            elif stage == self._now:
                 mark = self._spinner
-            rows.add_row(mark, self._line(step))
+            rows.add_row(mark, self._line(stage))
         parts: list[RenderableType] = [rows]
         if self._bar is not None and self._now not in self._took:
             done, total = self._bar
             parts.append(ProgressBar(total=total, completed=done, width=60))
         return Group(*parts)
 
-    def _line(self, step: int) -> Text:
-        number = f"{step}. " if step else "   "
-        line = Text(number + TITLES[step], style="" if step <= self._now else "dim")
-        if step in self._took:
-            line.append(f"  {self._took[step]:.1f} s", style="cyan")
-        if note := self._notes.get(step):
+    def _line(self, stage: int) -> Text:
+        number = f"{stage}. " if stage else "   "
+        line = Text(number + TITLES[stage], style="" if stage <= self._now else "dim")
+        if stage in self._took:
+            line.append(f"  {self._took[stage]:.1f} s", style="cyan")
+        if note := self._notes.get(stage):
             line.append(f"  {note}", style="dim")
         return line
 
@@ -114,13 +114,13 @@ def show_report(console: Console, report: DemoReport) -> None:
     last = 0
     for figure in report.figures:
         table.add_row(
-            "" if figure.step == last else str(figure.step),
+            "" if figure.stage == last else str(figure.stage),
             figure.label,
             figure.shown_expected,
             Text(figure.shown_measured, style="" if figure.ok else "bold red"),
             Text("✓", style="green") if figure.ok else Text("✗", style="bold red"),
         )
-        last = figure.step
+        last = figure.stage
     console.print(table)
     if report.failure is not None:
         console.print(Text(report.failure, style="bold red"))

@@ -1,4 +1,4 @@
-"""What all steps share: the sizes and settings, the database, the service, and functions that wait for a condition.
+"""What all stages share: the sizes and settings, the database, the service, and functions that wait for a condition.
 
 Always true: each wait has a deadline. If the service ends meanwhile, the wait fails at once and says why.
 """

@@ -1,4 +1,4 @@
-"""The five steps of the demo, with the figures that each expects.
+"""The five stages of the demo, with the figures that each expects.
 
     1 enqueue   adds 500 jobs of four kinds in one batch
     2 clear     waits until every job has ended; checks that each attempt called a handler once
@@ -6,9 +6,9 @@
     4 die       kills a worker that holds a batch; abandons a session
     5 stop      sends SIGTERM while slow jobs run
 
-Always true: a step waits for a condition, with a deadline. It never sleeps and hopes.
+Always true: a stage waits for a condition, with a deadline. It never sleeps and hopes.
 
-Elsewhere: step 4 (crashes.py); sizes and waiting (setup.py); the handlers (handlers/lab.py); the queries
+Elsewhere: stage 4 (crashes.py); sizes and waiting (setup.py); the handlers (handlers/lab.py); the queries
 (db/queries/demo.py).
 """
 
@@ -19,7 +19,7 @@ from supervisor.demo.setup import BATCH, CALLS, DEADLINE_S, JOBS, KINDS, RETRY_B
 
 
 class Stages:
-    """The steps, in order. Each adds its figures to the report."""
+    """The stages, in order. Each adds its figures to the report."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
@@ -35,7 +35,7 @@ class Stages:
         self._setup.until(lambda: self._service.ready, "the service is ready")
 
     def enqueue(self) -> None:
-        """Step 1: add the jobs."""
+        """Stage 1: add the jobs."""
         kinds = _mixed()
         began = time.monotonic()
         self._all = self._setup.enqueue(kinds)
@@ -47,7 +47,7 @@ class Stages:
         report.within(1, "enqueue_s", "time for the batch", took, most=2.0)
 
     def clear(self) -> None:
-        """Step 2: wait until every job has ended."""
+        """Stage 2: wait until every job has ended."""
         began = time.monotonic()
 
         def cleared() -> bool:
@@ -68,7 +68,7 @@ class Stages:
         report.equal(2, "handler_calls", "handler calls, counted by the handlers", CALLS, calls)
 
     def look(self) -> None:
-        """Step 3: check what became of the special jobs."""
+        """Stage 3: check what became of the special jobs."""
         report, db = self._report, self._db
         flaky, broken, slow = (db.outcomes(self._ids[kind]) for kind in ("flaky", "broken", "slow"))
         flaky_ok = sum((job.status, job.attempts) == ("done", 2) for job in flaky)
@@ -87,11 +87,11 @@ class Stages:
             report.within(3, f"retry_{attempt}_least_s", label, shortest, least=least)
 
     def die(self) -> None:
-        """Step 4: kill a worker, and abandon a session."""
+        """Stage 4: kill a worker, and abandon a session."""
         Deaths(self._setup).run()
 
     def stop(self) -> None:
-        """Step 5: stop the service while it runs slow jobs."""
+        """Stage 5: stop the service while it runs slow jobs."""
         self._setup.warm_up()
         ids = self._setup.enqueue(["slow"] * WORKERS * BATCH)
         self._setup.until(lambda: len(self._db.callers(ids)) == WORKERS, "each worker runs a slow job")
@@ -116,7 +116,7 @@ class Stages:
 
 
 def _mixed() -> list[str]:
-    """The kinds of the jobs of step 1, in a fixed order. The rare kinds are spread among the emails."""
+    """The kinds of the jobs of stage 1, in a fixed order. The rare kinds are spread among the emails."""
     kinds = ["email"] * JOBS
     for n in range(KINDS["flaky"]):
         kinds[20 + 47 * n] = "flaky"

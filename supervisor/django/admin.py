@@ -105,7 +105,7 @@ class QueueAdminBase(Base):
             self.message_user(request, f"{not_done}: {unchanged}", messages.WARNING)
 
 
-class QueueFilter(Filter):
+class QueueListFilter(Filter):
     """Jobs of one queue. Only the queues in use are listed."""
 
     title = "queue"
@@ -129,7 +129,7 @@ class JobAdmin(QueueAdminBase):
 
     list_display = ("id", "kind_", "queue_", "status", "tries", "run_at", "error")
     list_display_links = ("id", "kind_")
-    list_filter = ("status", QueueFilter)
+    list_filter = ("status", QueueListFilter)
     search_fields = ("kind",)
     search_help_text = "An id, a kind, or a unique key"
     sortable_by = ()

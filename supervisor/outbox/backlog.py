@@ -72,7 +72,7 @@ class Part:
         return min(known, default=self.pos + 1)
 
 
-Held: TypeAlias = dict[int, tuple[Part, frozenset[str]]]
+HeldKeys: TypeAlias = dict[int, tuple[Part, frozenset[str]]]
 """For each part that this relay leads: the part, and the keys that were held at that moment."""
 
 
@@ -258,11 +258,11 @@ class Backlog:
         """Seconds until the first waiting event is due; None if none waits."""
         return max(0.0, self._due[0][0] - self._now()) if self._due else None
 
-    def held(self) -> Held:
+    def held(self) -> HeldKeys:
         """The keys that are held now. Take this before you ask the database, and pass it to `released`."""
         return {number: (part, frozenset(part.held)) for number, part in self.parts.items()}
 
-    def released(self, held: Iterable[tuple[int, str]], before: Held | None = None) -> int:
+    def released(self, held: Iterable[tuple[int, str]], before: HeldKeys | None = None) -> int:
         """Update the held keys from the database's answer; returns how many keys are free again.
 
         Args:

@@ -93,7 +93,7 @@ def _transforms(headers: Iterable[str]) -> dict[str, str]:
         "route.topic.replacement": "${routedByValue}",
         "tracing.with.context.field.only": "true",  # or the router would start a trace of its own
     }
-    steps = {
+    transforms = {
         "unpack": {
             **router,
             "table.field.event.key": "id",
@@ -115,8 +115,10 @@ def _transforms(headers: Iterable[str]) -> dict[str, str]:
         },
         "tidy": {"type": f"{_CONNECT}.transforms.DropHeaders", "headers": ROUTER_HEADER},
     }
-    return {"transforms": ",".join(steps)} | {
-        f"transforms.{step}.{key}": value for step, options in steps.items() for key, value in options.items()
+    return {"transforms": ",".join(transforms)} | {
+        f"transforms.{transform}.{key}": value
+        for transform, options in transforms.items()
+        for key, value in options.items()
     }
 
 

@@ -57,8 +57,8 @@ __all__ = [
 MAX_TEXT: Final = 8_000  # characters of one value: enough for a traceback, but not for a dump
 MAX_LINE: Final = 64_000
 
-Level = Literal["debug", "info", "warning", "error"]
-Fields = Callable[[], Mapping[str, Any]]
+LogLevel = Literal["debug", "info", "warning", "error"]
+FieldSource = Callable[[], Mapping[str, Any]]
 Keep = Callable[[Any, Mapping[str, Any]], None]
 
 _ORDER: Final = ("timestamp", "level", "event")
@@ -68,9 +68,9 @@ _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {
 }  # the attributes of a record that do not come from `extra=`
 
 _process: dict[str, Any] = {}
-_bound: ContextVar[tuple[Fields, object]] = ContextVar("supervisor_log_fields", default=(dict, None))
+_bound: ContextVar[tuple[FieldSource, object]] = ContextVar("supervisor_log_fields", default=(dict, None))
 _keep: Keep | None = None
-_sources: list[Fields] = []
+_sources: list[FieldSource] = []
 
 
 def bind_process(**fields: Any) -> None:
@@ -78,7 +78,7 @@ def bind_process(**fields: Any) -> None:
     _process.update(fields)
 
 
-def bind(fields: Fields, owner: object = None) -> None:
+def bind(fields: FieldSource, owner: object = None) -> None:
     """Add what *fields* returns to every later line of this context: an asyncio task, or a thread.
 
     Each line calls *fields* when it is written, so a job that logs nothing does not pay for its fields. *owner* is the
@@ -93,13 +93,13 @@ def copy_to(keep: Keep | None) -> None:
     _keep = keep
 
 
-def add_source(fields: Fields) -> None:
+def add_source(fields: FieldSource) -> None:
     """Add what *fields* returns to every later line of this process; each line calls *fields* when it is written."""
     if fields not in _sources:
         _sources.append(fields)
 
 
-def enabled(level: Level) -> bool:
+def enabled(level: LogLevel) -> bool:
     """Whether lines of *level* are written. Code that runs for every job asks this before it builds a line."""
     return logging.getLevelNamesMapping()[level.upper()] >= _least
 
@@ -118,7 +118,7 @@ def get_logger(name: str) -> Any:
 
 
 def configure(
-    format: Literal["auto", "console", "json"] = "auto", level: Level = "info", stream: TextIO | None = None
+    format: Literal["auto", "console", "json"] = "auto", level: LogLevel = "info", stream: TextIO | None = None
 ) -> None:
     """Set up the logging of this process; a later call replaces an earlier one.
 

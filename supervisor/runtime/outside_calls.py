@@ -20,7 +20,7 @@ from supervisor.errors import SupervisorError
 
 outside_calls: Final[list[str]] = []
 #: How libraries word what the kernel answers. Those in C do not tell the audit hook.
-_SAID: Final = re.compile(
+_REFUSAL_TEXTS: Final = re.compile(
     rf"{os.strerror(errno.ENETUNREACH)}|name resolution|name or service not known|connection is bad"
     "|(fail(ed|ure)|unable|could ?n[o']t) (to )?connect",
     re.IGNORECASE,
@@ -64,7 +64,7 @@ def refuse_outside_calls() -> None:
 
 def speaks_of_refusal(error: str) -> bool:
     """Whether *error* is what a library says if it cannot connect."""
-    return _SAID.search(error) is not None
+    return _REFUSAL_TEXTS.search(error) is not None
 
 
 def _rules(machine: int, socket: int, connect: int) -> bytes:

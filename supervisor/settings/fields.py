@@ -38,9 +38,9 @@ from supervisor.settings.values import (
 PREFETCH: Final = 10
 PREFETCH_SHORT: Final = 400
 
-Seconds = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]
+SecondsSetting = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]
 Patience = Annotated[float, Field(ge=0.1, le=24 * 86400, allow_inf_nan=False)]  # PostgreSQL's limits end at 24.8 days
-Lease = Annotated[float, Field(ge=0.1, le=366 * 86400, allow_inf_nan=False)]
+LeaseSetting = Annotated[float, Field(ge=0.1, le=366 * 86400, allow_inf_nan=False)]
 SecondsOrZero = Annotated[float, Field(ge=0, le=366 * 86400, allow_inf_nan=False)]
 RetryDelay = Annotated[float, Field(ge=0, le=30 * 86400, allow_inf_nan=False)]
 Queues = Annotated[
@@ -121,8 +121,8 @@ class Fields(BaseSettings):
         "enqueueing sends no notifications.",
         True,
     )
-    poll_every_s: Seconds = _setting("Longest time between two polls for jobs while `LISTEN` works.", 5.0)
-    poll_without_listen_s: Seconds = _setting(
+    poll_every_s: SecondsSetting = _setting("Longest time between two polls for jobs while `LISTEN` works.", 5.0)
+    poll_without_listen_s: SecondsSetting = _setting(
         "Longest time between two polls for jobs while `LISTEN` does not work.", 1.0
     )
 
@@ -164,11 +164,11 @@ class Fields(BaseSettings):
     )
 
     # Leases
-    lease_s: Lease = _setting("How long a worker keeps its jobs if its lease is not renewed.", 30.0)
+    lease_s: LeaseSetting = _setting("How long a worker keeps its jobs if its lease is not renewed.", 30.0)
     renew_every_s: Annotated[float, Field(ge=0.01, le=122 * 86400, allow_inf_nan=False)] = _computed(
         "How often leases are renewed.", lambda data: data.get("lease_s", 30.0) / 3, "a third of `SUPERVISOR_LEASE_S`"
     )
-    reap_every_s: Seconds = _setting("How often the service looks for expired leases.", 1.0)
+    reap_every_s: SecondsSetting = _setting("How often the service looks for expired leases.", 1.0)
     fence: bool = _setting(
         "If a lease cannot be renewed, stop its running jobs before another worker may take them.", True
     )
@@ -182,13 +182,13 @@ class Fields(BaseSettings):
         "Turn it off for tests, and where `supervisor run` runs the jobs.",
         True,
     )
-    until_idle_s: Seconds | None = _setting(
+    until_idle_s: SecondsSetting | None = _setting(
         "Exit with code 0 when no job [could be claimed or was running](service.md#run-until-there-is-nothing-to-do) "
         "for this long.",
         None,
         says="never",
     )
-    termination_grace_s: Seconds | None = _setting(
+    termination_grace_s: SecondsSetting | None = _setting(
         "Grace period of your platform: the time between its stop signal and its kill. If it is set and too short, "
         "the service warns at its start.",
         None,
@@ -212,7 +212,7 @@ class Fields(BaseSettings):
         ge=1,
         le=1_000_000_000,
     )
-    max_age_s: Seconds | None = _setting("Replace a worker at this age.", None, says="never")
+    max_age_s: SecondsSetting | None = _setting("Replace a worker at this age.", None, says="never")
 
     # Storage
     keep_history_days: int = _setting(
@@ -279,7 +279,9 @@ class Fields(BaseSettings):
         "replayed or dropped, `pass` sends them.",
         "hold",
     )
-    outbox_lease_s: Lease = _setting("How long a relay keeps its parts of the outbox if its lease is not renewed.", 5.0)
+    outbox_lease_s: LeaseSetting = _setting(
+        "How long a relay keeps its parts of the outbox if its lease is not renewed.", 5.0
+    )
     publish_timeout_s: Patience = _setting("How long the broker may take to confirm one event.", 10.0)
     consume_url: SecretStr | None = _setting(
         "Broker whose events become jobs. If it is set together with `SUPERVISOR_CONSUME`, `supervisor run` "
@@ -357,12 +359,12 @@ class Fields(BaseSettings):
         says="none",
         pattern=r"^(/[A-Za-z0-9._~-]+)*$",
     )
-    watch_every_s: Seconds = _setting(
+    watch_every_s: SecondsSetting = _setting(
         "How often the service reads the queues' figures for `/metrics`. It reads the figures of tables six times "
         "less often.",
         10.0,
     )
-    target_age_s: Seconds | None = _setting(
+    target_age_s: SecondsSetting | None = _setting(
         "How long due jobs may wait. If it is set, `/metrics` says how many workers each queue needs for that "
         "(`supervisor_workers_wanted`).",
         None,

@@ -105,11 +105,11 @@ def assert_enqueued(
     )
     where = queue_schema(schema)
 
-    def steps() -> Operation[list[EnqueuedJob]]:
+    def operation() -> Operation[list[EnqueuedJob]]:
         __tracebackhide__ = True
         return wanted.judge((yield from testing_sql.listed(where)))
 
-    return adapters.of(conn).run(steps())
+    return adapters.of(conn).run(operation())
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,7 @@ class _Wanted:
         found = [job for job in jobs if self._fits(job)]
         if len(found) == self.count or (self.count is None and found):
             return found
-        raise AssertionError(self._told(jobs, found))
+        raise AssertionError(self._failure_message(jobs, found))
 
     def _fits(self, job: EnqueuedJob) -> bool:
         return (
@@ -136,7 +136,7 @@ class _Wanted:
             and self.unique_key in (None, job.unique_key)
         )
 
-    def _told(self, jobs: list[EnqueuedJob], found: list[EnqueuedJob]) -> str:
+    def _failure_message(self, jobs: list[EnqueuedJob], found: list[EnqueuedJob]) -> str:
         wanted = f"{self.kind!r}"
         for name in ("payload", "queue", "unique_key"):
             value = getattr(self, name)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.drain import Wishes
+    from supervisor.testing.drain import Actions
     from supervisor.testing.perform import Performance
     from supervisor.worker.run import Run
     from supervisor.worker.services import Offers
@@ -101,7 +101,7 @@ class MortalRuns(Runs):
 
         return on_connection(_Mortal(self.adapter, self.conn, self.schema, self.session, process), session)
 
-    def ended(self, performance: Performance) -> Wishes[None]:
+    def ended(self, performance: Performance) -> Actions[None]:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
         run = performance.run
         if run.job.id != self.job_id:

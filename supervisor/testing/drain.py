@@ -82,7 +82,7 @@ class Call:
 
 
 #: What is to be done next: steps on the connection, or work between them. The answer is its result.
-Wishes: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
+Actions: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
 
 
 @overload
@@ -134,14 +134,16 @@ def drain(
     return carry_out(adapter, _draining(Runs(conn, adapter, where, queue), seconds, limit))
 
 
-def carry_out(adapter: SyncAdapter | AsyncAdapter, wishes: Wishes[T]) -> T | Coroutine[Any, Any, T]:
-    """Do what *wishes* yields, and return its result: at once, or as a coroutine if the connection is async."""
+def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | Coroutine[Any, Any, T]:
+    """Do what *actions* yields, and return its result: at once, or as a coroutine if the connection is async."""
     if isinstance(adapter, SyncAdapter):
-        return drive(wishes, lambda wish: wish.perform() if isinstance(wish, Performs) else adapter.run(wish))
-    return drive_async(wishes, lambda wish: wish.perform_async() if isinstance(wish, Performs) else adapter.run(wish))
+        return drive(actions, lambda action: action.perform() if isinstance(action, Performs) else adapter.run(action))
+    return drive_async(
+        actions, lambda action: action.perform_async() if isinstance(action, Performs) else adapter.run(action)
+    )
 
 
-def _draining(runs: Runs, ahead_s: float, limit: int) -> Wishes[list[Ran]]:
+def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
     if ahead_s:
@@ -178,11 +180,11 @@ class Runs:
         self.session = random.getrandbits(63)
         self._steps: OnConnection | None = None
 
-    def start(self) -> Wishes[None]:
+    def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
         yield testing_sql.start(self.schema, self.session)
 
-    def end(self) -> Wishes[None]:
+    def end(self) -> Actions[None]:
         """Close the session."""
         yield testing_sql.end(self.schema, self.session)
 
@@ -192,16 +194,16 @@ class Runs:
             self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
         return on_connection(self._steps, lambda: self.session)
 
-    def ended(self, performance: Performance) -> Wishes[None]:
+    def ended(self, performance: Performance) -> Actions[None]:
         """A handler has ended, and its end is not stored yet."""
         yield from ()
 
-    def next(self) -> Wishes[Ran | None]:
+    def next(self) -> Actions[Ran | None]:
         """Run the next due job. None if there is none."""
         job: ClaimedJob | None = yield testing_sql.claim(self.schema, self.session, self.queue)
         return None if job is None else (yield from self.run(job))
 
-    def run(self, job: ClaimedJob) -> Wishes[Ran]:
+    def run(self, job: ClaimedJob) -> Actions[Ran]:
         """Run *job*, which this session has claimed, and store how the run ended."""
         schema, session = self.schema, self.session
         guarded: bool = yield testing_sql.guard(self.adapter)
@@ -229,7 +231,7 @@ class Runs:
             )
         return _ran(performance, outcome, settled)
 
-    def check_none_left(self, ran: list[Ran]) -> Wishes[None]:
+    def check_none_left(self, ran: list[Ran]) -> Actions[None]:
         """Raise AssertionError if more jobs are due than the allowed runs in *ran*."""
         left = yield testing_sql.lanes(self.schema, self.queue)
         if left:

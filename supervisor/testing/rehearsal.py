@@ -29,7 +29,7 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.handler import registry
 from supervisor.runtime.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
-from supervisor.testing.drain import Runs, Wishes, carry_out
+from supervisor.testing.drain import Actions, Runs, carry_out
 from supervisor.worker.registry import import_handlers
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class _Rehearsals(Runs):
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
         return replace(super().offers(job), rehearsal=True)
 
-    def rehearse(self, job_id: int, *, may_call: bool) -> Wishes[dict[str, Any]]:
+    def rehearse(self, job_id: int, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""
         yield testing_sql.never_commit()
         yield from self.start()

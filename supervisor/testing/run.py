@@ -57,7 +57,7 @@ def run_job(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
     steps = OneRun()
     performance = _performance(job, attempt, cancel, steps)
     performance.perform()
-    return _foretold(performance, cancel, steps)
+    return _predicted(performance, cancel, steps)
 
 
 async def run_job_async(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
@@ -65,7 +65,7 @@ async def run_job_async(job: NewJob, *, attempt: int = 1, cancel: bool = False) 
     steps = OneRun()
     performance = _performance(job, attempt, cancel, steps)
     await performance.perform_async()
-    return _foretold(performance, cancel, steps)
+    return _predicted(performance, cancel, steps)
 
 
 def _performance(job: NewJob, attempt: int, cancel: bool, steps: OneRun) -> Performance:
@@ -90,7 +90,7 @@ def _performance(job: NewJob, attempt: int, cancel: bool, steps: OneRun) -> Perf
     return Performance(claimed, without_database(steps), cancel=cancel)
 
 
-def _foretold(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
+def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
     run = performance.run
     item = settlement_of(run, Backoff())
     outcome: Outcome = item.outcome

@@ -186,11 +186,11 @@ class OnConnection:
 
     # ---- the connection
 
-    async def _kept(self, steps: Operation[T]) -> T:
-        """Run *steps*. What was written up to their end stays, also if the handler fails later."""
+    async def _kept(self, operation: Operation[T]) -> T:
+        """Run *operation*. What was written up to their end stays, also if the handler fails later."""
 
         def kept() -> Operation[T]:
-            answer = yield from steps
+            answer = yield from operation
             yield from testing_sql.guard_again(self._adapter)
             return answer
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.steps import GatheredJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.drain import Wishes
+    from supervisor.testing.drain import Actions
     from supervisor.testing.ran import Ran
 
 _MOST_RUNS: Final = 10_000
@@ -134,7 +134,7 @@ class _Trials:
     reset: Callable[[], object]
     signals: dict[str, object]
 
-    def all(self) -> Wishes[list[str]]:
+    def all(self) -> Actions[list[str]]:
         """Run the job without a death, and then with each death."""
         first = yield from self._trial(DeathPlan())
         if first.status != "done":
@@ -162,7 +162,7 @@ class _Trials:
             deaths.append(deadly.death)
         return deaths
 
-    def _trial(self, plan: DeathPlan) -> Wishes[_End]:
+    def _trial(self, plan: DeathPlan) -> Actions[_End]:
         """Let the job run to its end, and undo what it did in the database."""
         undone: bool = yield testing_sql.begin_trial(self.adapter)
         try:
@@ -177,7 +177,7 @@ class _Trials:
             yield testing_sql.undo_trial()
         return end
 
-    def _run(self, runs: MortalRuns) -> Wishes[_End]:
+    def _run(self, runs: MortalRuns) -> Actions[_End]:
         yield Call(self.reset)
         yield testing_sql.forget_signals(self.schema, self.signals)
         [(job_id, _)] = yield Call(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
@@ -207,7 +207,7 @@ class _Trials:
         jobs = Counter(kind for id_, kind in kinds.items() if id_ > job_id)
         return _End(one.status, one.reason, json.loads(one.value or "null"), dict(jobs), state, one.error)
 
-    def _time_passes(self) -> Wishes[bool]:
+    def _time_passes(self) -> Actions[bool]:
         """Let time pass until a job is due. False if none will ever be."""
         until: float | None = yield testing_sql.next_wait(self.schema, None)
         yield testing_sql.bring_forward(self.schema, MAX_DELAY_S if until is None else until, None)
@@ -216,7 +216,7 @@ class _Trials:
             return True
         return bool((yield testing_sql.pass_time(self.schema, MAX_DELAY_S, None)))
 
-    def _stuck(self, job_id: int) -> Wishes[None]:
+    def _stuck(self, job_id: int) -> Actions[None]:
         steps = yield testing_sql.steps_of(self.schema, job_id)
         waits = ", ".join(repr(step.name) for step in steps if step.state == "waiting")
         raise AssertionError(

@@ -47,7 +47,7 @@ _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a fail
 log = get_logger("worker")
 
 
-class Jobs(Protocol):
+class JobExecutor(Protocol):
     """The part of the executor that the claim loop uses."""
 
     @property
@@ -101,7 +101,7 @@ class ClaimLoop:
         self._needs = needs
         self._on_short = on_short
         self._on_full = on_full
-        self.executor: Jobs | None = None
+        self.executor: JobExecutor | None = None
         self._results = ResultWriter(
             link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._settled
         )

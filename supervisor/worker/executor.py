@@ -124,7 +124,7 @@ class Executor:
         self._alone = False
         self._one_ended = asyncio.Event()
         self._stopped = False
-        self._riders = 0  # how many running jobs share the slot of another one, because a batch handler got both
+        self._sharing_slots = 0  # how many running jobs share the slot of another one, because a batch handler got both
         self._has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -147,12 +147,12 @@ class Executor:
         """How many jobs to claim now: enough to fill slots and backlog, or 0 if the backlog is more than half full."""
         if self._is_paused():
             return 0
-        return self._capacity.room(len(self.running) - self._riders, len(self._backlog), len(self.running))
+        return self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
 
     @property
     def slots_used(self) -> int:
         """How many slots are taken."""
-        return len(self.running) - self._riders
+        return len(self.running) - self._sharing_slots
 
     def limited_room(self) -> int:
         """How many jobs to claim now from queues with a limit."""
@@ -232,7 +232,9 @@ class Executor:
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
-        while self._backlog and len(self.running) - self._riders < self._capacity.slots and not self._is_paused():
+        while (
+            self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots and not self._is_paused()
+        ):
             if time.monotonic() >= self._lease_until():
                 # The leases may have passed: start nothing until the parent has renewed them.
                 if self._recheck is None:
@@ -309,7 +311,7 @@ class Executor:
             self._starved(run, error)
         else:
             together = run.together or [run]
-            self._riders -= len(together) - 1
+            self._sharing_slots -= len(together) - 1
             for one in together:
                 self._leave_slot(one)
                 one.ended = time.monotonic()
@@ -326,7 +328,7 @@ class Executor:
         for one in together:
             self._leave_slot(one)
             one.started = 0.0
-        self._riders -= len(together) - 1
+        self._sharing_slots -= len(together) - 1
         if self._resumes is None:
             self._resumes = self._loop.call_later(_STARVED_FOR_S, self._resume_starting)
         for one in (*together, *self.empty_backlog()):
@@ -398,7 +400,7 @@ class Executor:
             else:
                 one.together = together
                 together.append(one)
-                self._riders += 1
+                self._sharing_slots += 1
         self._backlog.extendleft(reversed(kept))
 
     def _begin(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
@@ -480,17 +482,17 @@ class Executor:
         took_s = run.ended - run.started
         if run.together is not None:
             took_s /= len(run.together)
-            self._riders_returned(run.together[1:])
+            self._rest_of_batch_returned(run.together[1:])
         self._capacity.ended(took_s, run.ended)
         self._one_ended.set()
         self._sink.returned(run)
         self.fill()
 
-    def _riders_returned(self, riders: list[Run]) -> None:
-        self._riders -= len(riders)
-        for rider in riders:
-            self._leave_slot(rider)
-            self._sink.returned(rider)
+    def _rest_of_batch_returned(self, rest: list[Run]) -> None:
+        self._sharing_slots -= len(rest)
+        for run in rest:
+            self._leave_slot(run)
+            self._sink.returned(run)
 
     def _leave_slot(self, run: Run) -> None:
         if run.timer is not None:

@@ -101,11 +101,11 @@ class WorkerStepTransaction(HandlerTransaction):
             self.value = self._steps.plain(stored.value)
         return self._earlier
 
-    async def _say(self) -> bool:
+    async def _send_last(self) -> bool:
         of = self._transactions
         return bool(await note_steps(self._conn, of.schema, of.session(), [self._note()]))
 
-    def _say_sync(self) -> bool:
+    def _send_last_sync(self) -> bool:
         of = self._transactions
         return bool(note_steps_sync(self._conn, of.schema, of.session(), [self._note()]))
 

@@ -4,14 +4,14 @@
                   '--no--> call the function --> store the value --> its value
     job.sleep, wait_for, gather --not over yet--> the run ends with "waiting", and its slot is free
 
-Each operation is written once, as a generator (`_step`, `_wait`, ...). It yields what has to be awaited or called:
-`on_loop` does that for an `async def` handler, `in_thread` for a plain one.
+Each of these methods is written once, as a generator (`_step`, `_wait`, ...). It yields what has to be awaited or
+called: `on_loop` does that for an `async def` handler, `in_thread` for a plain one.
 
 Always true:
 
 * A step whose value is stored never runs again, in any run of the job.
 * What `step` returns was stored before, and was read back. So the first run gets the same as later runs.
-* A run that waits ends only when none of its steps runs any more. What such a step did would not be stored.
+* A run that waits ends only when none of its steps runs any more. Otherwise such a step would not be stored.
 * Once a run has begun to end this way, it begins no further step, whatever its handler catches.
 
 Elsewhere: steps that are transactions (step_transaction.py); the statements (step_store.py); for users, `Job`
@@ -105,7 +105,7 @@ class _Ask(NamedTuple):
 
 
 class _Call(NamedTuple):
-    """Call the user's function for a step: *what* is "step", or "find" for the function that finds out."""
+    """Call the user's function for a step: *what* is "step", or "find" to learn whether it has happened."""
 
     what: str
     name: str
@@ -114,7 +114,7 @@ class _Call(NamedTuple):
     args: tuple[Any, ...]
 
 
-_Operation: TypeAlias = Generator[_Ask | _Call, Any, Any]
+_Procedure: TypeAlias = Generator[_Ask | _Call, Any, Any]
 
 
 class WorkerSteps:
@@ -213,7 +213,7 @@ class WorkerSteps:
         find: Callable[..., Any] | None,
         attempts: int,
         backoff: Backoff | BackoffFunction | None,
-    ) -> _Operation:
+    ) -> _Procedure:
         try:
             form = _form(function)
         except Unstorable as error:
@@ -257,14 +257,14 @@ class WorkerSteps:
             self._running[name] -= 1
         return self._decoded(name, form, text)
 
-    def _pause(self, seconds: float) -> _Operation:
+    def _pause(self, seconds: float) -> _Procedure:
         """Wait before the next try of a step: outside of the worker if it takes long and no other step runs."""
         if seconds > _IN_PLACE_S and self._running.total() == 1:
             self._run.leaves = Outcome("snoozed", None, seconds)
             raise Waiting
         yield _Ask(partial(asyncio.sleep, seconds))
 
-    def _wait(self, wait: Wait) -> _Operation:
+    def _wait(self, wait: Wait) -> _Procedure:
         """Wait for a time or a signal, and return the value of the signal."""
         stored = yield from self.begin(wait.name, wait.number, wait.kind)
         if stored is None or stored.state not in ("done", "failed"):
@@ -278,7 +278,7 @@ class WorkerSteps:
             raise SignalTimeout(wait.name)
         return self.plain(stored.value)
 
-    def _gather(self, name: str, number: int, jobs: list[NewJob]) -> _Operation:
+    def _gather(self, name: str, number: int, jobs: list[NewJob]) -> _Procedure:
         stored = yield from self.begin(name, number, "jobs")
         if stored is None or stored.state not in ("done", "failed"):
             place = self.place() if stored is None else stored.place
@@ -324,7 +324,7 @@ class WorkerSteps:
         handler = self._handlers.get(kind)
         return result if handler is None else self._decoded(name, _form(handler.fn), to_json(result).decode())
 
-    def _leave(self) -> _Operation:
+    def _leave(self) -> _Procedure:
         """End this run, which waits, once no step of it runs."""
         self._run.leaves = Outcome("waiting")
         if self._running.total():
@@ -346,7 +346,7 @@ class WorkerSteps:
         self._counts[name] += 1
         return self._counts[name]
 
-    def begin(self, name: str, number: int, kind: str) -> _Operation:
+    def begin(self, name: str, number: int, kind: str) -> _Procedure:
         """Return the stored step, or None if the job has not begun it."""
         if self._run.leaves is not None:
             raise Waiting
@@ -425,17 +425,17 @@ class WorkerSteps:
 
     # ---- on the event loop, or in a handler's thread
 
-    def _drive(self, operation: _Operation) -> Any:
+    def _drive(self, procedure: _Procedure) -> Any:
         is_async = self._run.handler is not None and self._run.handler.is_async
-        return self.on_loop(operation) if is_async else self.in_thread(operation)
+        return self.on_loop(procedure) if is_async else self.in_thread(procedure)
 
-    def on_loop(self, operation: _Operation) -> Coroutine[Any, Any, Any]:
-        """Carry out *operation* in the current task."""
-        return drive_async(operation, self._take_async)
+    def on_loop(self, procedure: _Procedure) -> Coroutine[Any, Any, Any]:
+        """Carry out *procedure* in the current task."""
+        return drive_async(procedure, self._take_async)
 
-    def in_thread(self, operation: _Operation) -> Any:
-        """Carry out *operation* in the current thread, which is not that of the event loop."""
-        return drive(operation, self._take)
+    def in_thread(self, procedure: _Procedure) -> Any:
+        """Carry out *procedure* in the current thread, which is not that of the event loop."""
+        return drive(procedure, self._take)
 
     def _take(self, step: _Ask | _Call) -> Any:
         if isinstance(step, _Ask):

@@ -98,18 +98,18 @@ class HandlerTransaction:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        said = False
+        accepted = False
         self._ending(error is None)
         try:
             async with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(await stack.__aexit__(kind, error, trace))
-                if self._run.lost or not await self._say():
+                if self._run.lost or not await self._send_last():
                     raise LeaseLost(self._run.job.id)
-                said = True
+                accepted = True
             self._committed()
         finally:
-            self._ended(said)
+            self._ended(accepted)
         return None
 
     def __enter__(self) -> Any:
@@ -130,26 +130,26 @@ class HandlerTransaction:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        said = False
+        accepted = False
         self._ending(error is None)
         try:
             with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(stack.__exit__(kind, error, trace))
-                if self._run.lost or not self._say_sync():
+                if self._run.lost or not self._send_last_sync():
                     raise LeaseLost(self._run.job.id)
-                said = True
+                accepted = True
             self._committed()
         finally:
-            self._ended(said)
+            self._ended(accepted)
         return None
 
-    async def _say(self) -> bool:
+    async def _send_last(self) -> bool:
         """Send the last statement; whether the run still holds its job."""
         raise NotImplementedError
 
-    def _say_sync(self) -> bool:
-        """Do what `_say` does, on a sync connection."""
+    def _send_last_sync(self) -> bool:
+        """Do what `_send_last` does, on a sync connection."""
         raise NotImplementedError
 
     def _ending(self, well: bool) -> None:
@@ -158,8 +158,8 @@ class HandlerTransaction:
     def _committed(self) -> None:
         """The commit was confirmed."""
 
-    def _ended(self, said: bool) -> None:
-        """The transaction is over. *said*: the last statement was sent and accepted, before the commit."""
+    def _ended(self, accepted: bool) -> None:
+        """The transaction is over. *accepted*: the last statement was sent and accepted, before the commit."""
 
 
 class FinishingTransaction(HandlerTransaction):
@@ -169,14 +169,14 @@ class FinishingTransaction(HandlerTransaction):
         super().__init__(runs[0], transactions)
         self._runs = runs
 
-    async def _say(self) -> bool:
+    async def _send_last(self) -> bool:
         of = self._transactions
         if not self._held:
             return False
         await note_spent(self._conn, of.schema, of.session(), self._costs())
         return await finish(self._conn, of.schema, of.session(), self._ends(), of.keep)
 
-    def _say_sync(self) -> bool:
+    def _send_last_sync(self) -> bool:
         of = self._transactions
         if not self._held:
             return False
@@ -201,7 +201,7 @@ class FinishingTransaction(HandlerTransaction):
         for run in self._runs:
             run.finished = True
 
-    def _ended(self, said: bool) -> None:
+    def _ended(self, accepted: bool) -> None:
         for run in self._runs:
             run.finishing = False
-            run.unsure = said and not run.finished
+            run.unsure = accepted and not run.finished

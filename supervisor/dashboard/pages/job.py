@@ -26,7 +26,7 @@ _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
 
 async def page(answers: SharedAnswers, job_id: int) -> Page:
-    """The page of this job. Raises Refused if it does not exist."""
+    """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
     row = None if job_id >= 2**63 else await answers.pool.look(operator_sql.show_job, job_id, most=MOST_SHOWN)
     if row is None:

@@ -49,7 +49,7 @@ class Asked:
 
     @classmethod
     def read(cls, params: Mapping[str, str]) -> "Asked":
-        """Read and check the parameters. Raises Refused for an invalid one."""
+        """Read and check the parameters. Raises RequestRefused for an invalid one."""
         return cls(
             parameters.choice(params, "status", CHOICES) or "",
             parameters.text(params, "queue"),

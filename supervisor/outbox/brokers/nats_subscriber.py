@@ -41,7 +41,7 @@ _AGAIN_S: Final = 1.0
 _LAST_S: Final = 0.2
 """When the connection closes, requested messages may still arrive for this time. They are given back to the server."""
 
-Place = tuple[str, str]
+TopicInStream = tuple[str, str]
 """(topic, stream)"""
 Pull = JetStreamContext.PullSubscription
 
@@ -56,8 +56,8 @@ class NatsSubscriber:
         self._connection = NatsConnection(address)
         self._topics = topics
         self._consumer = consumer
-        self._pulls: dict[Place, Pull] = {}
-        self._fetching: dict[Place, asyncio.Task[list[Msg]]] = {}
+        self._pulls: dict[TopicInStream, Pull] = {}
+        self._fetching: dict[TopicInStream, asyncio.Task[list[Msg]]] = {}
         self._troubles: dict[str, str] = {}
         """For each topic that is not consumed completely, the reason."""
         self._looking: asyncio.Task[None] | None = None
@@ -97,7 +97,7 @@ class NatsSubscriber:
                 if not streams:
                     self._troubles[topic] = f"no stream takes the subject {topic!r}"
 
-    async def _join(self, place: Place) -> None:
+    async def _join(self, place: TopicInStream) -> None:
         """Subscribe to the topic's consumer in a stream, and create the consumer if it is missing."""
         if place in self._pulls:
             try:
@@ -111,7 +111,7 @@ class NatsSubscriber:
         config = ConsumerConfig(ack_wait=_ACK_WAIT_S, max_ack_pending=_MOST_UNACKED)
         self._pulls[place] = await self._connection.js.pull_subscribe(topic, name, stream=stream, config=config)
 
-    async def _drop(self, place: Place) -> None:
+    async def _drop(self, place: TopicInStream) -> None:
         pull, fetching = self._pulls.pop(place, None), self._fetching.pop(place, None)
         if fetching is not None:
             fetching.cancel()
