@@ -5,7 +5,7 @@
 #   docker build --target runtime -t pg-supervisor:runtime .     without any: derive from it, or mount them
 #
 # EXTRAS        extras of pyproject.toml to install, comma separated.
-# PIP_INDEX_URL where pip finds packages, if not where it does by itself. An address with a password does not
+# PIP_INDEX_URL where pip finds packages, if not in its default index. An address with a password does not
 #               belong in an argument: give the build a secret, --secret id=pip.conf,src=$HOME/.config/pip/pip.conf
 #
 # How to add your own handlers: docs/containers.md.
@@ -16,7 +16,7 @@ ARG PIP_INDEX_URL
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_INPUT=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 RUN python -m venv --without-pip /opt/supervisor
-# What changes seldom comes first: a change of the code alone installs nothing again. Nothing is compiled.
+# Dependencies come first, so that a change of the code alone does not install them again. Nothing is compiled.
 COPY pyproject.toml constraints.txt ./
 COPY scripts/requirements.py scripts/
 RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
@@ -47,8 +47,8 @@ RUN groupadd --gid 10001 supervisor \
     && useradd --uid 10001 --gid 10001 --home-dir /app --no-create-home --shell /usr/sbin/nologin supervisor \
     && install --directory --owner 10001 --group 10001 --mode 0700 /run/supervisor
 COPY --from=build /opt/supervisor /opt/supervisor
-# In a container the health endpoints are for others to ask. Bytecode is there already, and nothing is written but
-# in the run directory and /tmp: the root filesystem may be read-only.
+# The health endpoints must be reachable from outside the container. The bytecode is already compiled, and the service
+# writes only to the run directory and /tmp, so the root filesystem may be read-only.
 ENV PATH="/opt/supervisor/bin:$PATH" \
     PYTHONDONTWRITEBYTECODE=1 \
     SUPERVISOR_HEALTH_HOST=0.0.0.0 \
@@ -57,20 +57,20 @@ WORKDIR /app
 # A number, so that Kubernetes can see that it is not root.
 USER 10001:10001
 EXPOSE 9090 9180
-# Healthy once it was ready, so the start period is as long as an import of handlers may take on a busy machine.
+# The container is healthy once it has been ready. The start period allows for a slow import of the handlers.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=120s --start-interval=2s --retries=3 \
     CMD ["/opt/supervisor/bin/python", "-IS", "/opt/supervisor/livez.py"]
-# No shell in between: the parent is process 1, hears SIGTERM itself and reaps what handlers leave behind.
+# No shell in between: the parent is process 1, gets SIGTERM itself and reaps processes that handlers leave behind.
 ENTRYPOINT ["supervisor"]
 CMD ["run"]
 
-# The folder with your jobs. Another one takes its place by --build-context, or by PROJECT in compose.yaml's .env.
+# The folder with your jobs. Choose another one with --build-context, or with PROJECT in compose.yaml's .env.
 FROM scratch AS project
 COPY handlers/ /handlers/
 
 FROM runtime AS service
 ARG PIP_INDEX_URL
-# There need not be one.
+# requirements.txt is optional.
 COPY --from=project requirements.tx[t] ./
 USER 0
 RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \

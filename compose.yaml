@@ -8,13 +8,13 @@
 #   docker compose --profile broker up --build --wait                     NATS JetStream, and a relay to it
 #   docker compose stop                                                   drains, exits by itself
 #
-# What can be set is in .env.example. Your jobs go into handlers/, which is part of the image that is built here; with
-# PROJECT=../shop it is the one of your project, and its requirements.txt is installed.
+# .env.example lists the settings. Put your jobs into handlers/, which is built into the image. With PROJECT=../shop,
+# the image gets the handlers/ of that project, and its requirements.txt is installed.
 # From this machine, PostgreSQL and /metrics are reached with deploy/compose/ports.yaml.
 # Passwords are made at the first start and live in the volume `secrets`: deploy/compose/make-secrets.sh.
 #
-# Always true: a stop is given more time than a drain may take (tests/deploy computes both), and no port is
-# published but on loopback.
+# Always true: a stop is given more time than a drain may take (tests/deploy computes both), and ports are published
+# only on loopback.
 
 name: pg-supervisor
 
@@ -60,15 +60,15 @@ services:
 
   db:
     image: postgres:18
-    # The queue's tables want to be vacuumed often: docs/postgresql.md. Role and schema of the service have one name, so
-    # "$$user" comes second: tables of your own belong into `public`, not among the service's.
+    # The queue's tables need frequent vacuums: docs/postgresql.md. The service's role and schema have the same name. So
+    # "$$user" comes second, and your own tables are created in `public`, not in the service's schema.
     command:
       - postgres
       - -cmax_connections=${MAX_CONNECTIONS:-100}
       - -cautovacuum_naptime=10s
       - -csearch_path=public, "$$user"
     restart: unless-stopped
-    # Until its clients have left and a checkpoint is done.
+    # Time for its clients to disconnect, and for a checkpoint.
     stop_grace_period: 60s
     shm_size: 256m
     security_opt: ["no-new-privileges:true"]
@@ -81,7 +81,7 @@ services:
       - db:/var/lib/postgresql
       - ${SECRETS_DIR:-secrets}:/run/secrets:ro
     healthcheck:
-      # Over TCP: while its first start still makes the database, the server answers on its socket only.
+      # Over TCP: while it creates the database at its first start, the server answers on its socket only.
       test: [CMD, pg_isready, --quiet, --host=127.0.0.1, --username=supervisor, --dbname=supervisor]
       interval: 10s
       timeout: 5s
@@ -108,11 +108,11 @@ services:
       resources:
         limits:
           memory: ${MEMORY:-1g}
-    # Both sides of one number: how long Docker waits before it kills, and the service's knowledge of it.
+    # How long Docker waits before it kills the service. SUPERVISOR_TERMINATION_GRACE_S must be the same.
     stop_grace_period: ${SUPERVISOR_TERMINATION_GRACE_S:-45}s
     environment:
       <<: *settings
-      # Not as many as the machine has processors: each is three connections, and there are replicas.
+      # Not one worker per processor: each needs several connections, and there are several replicas.
       SUPERVISOR_PROCESSES: ${SUPERVISOR_PROCESSES:-2}
       SUPERVISOR_TERMINATION_GRACE_S: ${SUPERVISOR_TERMINATION_GRACE_S:-45}
       SUPERVISOR_DRAIN_TIMEOUT_S: ${SUPERVISOR_DRAIN_TIMEOUT_S:-25}
@@ -121,7 +121,7 @@ services:
         required: false
     volumes: ["${SECRETS_DIR:-secrets}:/run/secrets:ro"]
     depends_on:
-      # restart: where `up` replaces the database too, services are stopped first. A drain needs the database, and the
+      # restart: if `up` replaces the database too, services are stopped first. A drain needs the database, and the
       # new one is only started when the old services have gone.
       db: {condition: service_healthy, restart: true}
       migrate: {condition: service_completed_successfully}
@@ -158,8 +158,8 @@ services:
     logging: *logging
     volumes: ["nats:/data"]
 
-  # Its streams are yours to make: nats stream add ORDERS --subjects 'orders.>' (docs/outbox.md). Jobs of events that
-  # come back: SUPERVISOR_CONSUME_URL and SUPERVISOR_CONSUME in .env, for the service.
+  # Create the streams yourself: nats stream add ORDERS --subjects 'orders.>' (docs/outbox.md). To turn events into
+  # jobs, set SUPERVISOR_CONSUME_URL and SUPERVISOR_CONSUME in .env, for the service.
   relay:
     <<: *service
     profiles: [broker]

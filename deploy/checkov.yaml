@@ -1,4 +1,4 @@
-# What checkov is not to report, and why:  checkov --config-file deploy/checkov.yaml -d RENDERED -f Dockerfile
+# The checks that checkov skips, and why:  checkov --config-file deploy/checkov.yaml -d RENDERED -f Dockerfile
 framework: [kubernetes, dockerfile]
 compact: true
 quiet: true
@@ -7,7 +7,7 @@ skip-check:
   # No limit on processor time: a throttled parent renews its leases late. What limits the load is the number of
   # workers (SUPERVISOR_PROCESSES), and requests give each pod its share.
   - CKV_K8S_11
-  # Tags, not digests: the image is built by whoever deploys it, and its digest is theirs to pin (images: in an overlay).
+  # Tags, not digests: you build the image yourself, so only you can pin its digest (images: in an overlay).
   - CKV_K8S_43
-  # A release's tag is never moved, so pulling it again at each start brings nothing but a dependency on the registry.
+  # A release's tag is never moved, so pulling it again at each start only adds a dependency on the registry.
   - CKV_K8S_15

@@ -16,17 +16,16 @@ and enqueue it where its data is written, in the same transaction:
         await send_welcome.enqueue(conn, user_id=7)
 
 `async def` runs on the worker's event loop and must not block it; a plain `def` runs in a thread.
-Raise nothing and the job is done; raise Retry, Snooze or Cancel to say more; anything else is a failed
-attempt, tried again later. A job runs at least once: what must not happen twice goes into
-`job.transaction()` (report.py) or carries the job's id to whoever can tell a repetition (webhook.py).
+If the handler returns, the job is done. Raise Retry, Snooze or Cancel to choose another outcome. Any other exception is
+a failed attempt, and the job is tried again later. A job runs at least once. If an effect must not happen twice, write
+it in `job.transaction()` (report.py), or send the job's id along so that the receiver can drop duplicates (webhook.py).
 
-What is here to copy from:
+Examples to copy:
     webhook.py    a signed webhook over HTTP: timeouts, Retry-After, what is worth another attempt
     report.py     a report from database rows, stored in the transaction that finishes the job
     agent.py      a language model that uses tools: each call is a step, and a deploy repeats one call at most
     lab.py        the four kinds of `supervisor demo`
 
-Always true: modules here import `supervisor`'s public names and your own code, and nothing of its inside. A file
-whose name begins with an underscore is not imported by itself. Jobs elsewhere than in this folder:
-SUPERVISOR_HANDLERS=shop.jobs,shop.mail.
+Always true: modules here import `supervisor`'s public names and your own code, never its internals. The service skips
+files whose names begin with an underscore. For handlers in other modules, set SUPERVISOR_HANDLERS=shop.jobs,shop.mail.
 """

@@ -1,9 +1,9 @@
-"""Which addresses a job may be sent to by somebody's URL.
+"""Decides which addresses a job may connect to when its URL comes from outside.
 
-A URL from outside must not make our own network answer: so every address of its host has to be public, or in a
+Such a URL must not give access to our own network. So every address of its host has to be public, or in a
 network named in WEBHOOK_ALLOW_NETWORKS.
 
-Always true: the caller connects to an address from here, never to the name again: a name may resolve to
+Always true: the caller connects to an address that `resolve` returned, never to the name. A name may resolve to
 something else a moment later. An IPv6 address that carries an IPv4 address is judged by both.
 """
 
@@ -34,8 +34,8 @@ async def resolve(host: str, port: int) -> list[Address]:
     """The first addresses of *host*, each of which may be reached.
 
     Raises:
-        Refused: one may not be.
-        OSError: the name has no address, or none can be found out now.
+        Refused: One of the addresses is not allowed.
+        OSError: The name has no address, or the lookup failed.
     """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -49,7 +49,7 @@ async def resolve(host: str, port: int) -> list[Address]:
 
 
 def may_reach(address: Address, allowed: list[Network]) -> bool:
-    """Whether *address* is public, and any IPv4 address it carries too; or allowed."""
+    """Whether *address* is in an allowed network, or is public together with any IPv4 address that it carries."""
     judged = [one for one in (address, _carried(address)) if one is not None]
     if any(one in network for one in judged for network in allowed):
         return True
@@ -57,7 +57,7 @@ def may_reach(address: Address, allowed: list[Network]) -> bool:
 
 
 def allowed_networks() -> list[Network]:
-    """WEBHOOK_ALLOW_NETWORKS, read."""
+    """The networks that WEBHOOK_ALLOW_NETWORKS names."""
     words = os.environ.get("WEBHOOK_ALLOW_NETWORKS", "").replace(",", " ").split()
     try:
         return [ipaddress.ip_network(word) for word in words]

@@ -16,10 +16,10 @@ changes something needs an idempotency key or a `find` function, as any such ste
     no answer, 408 409 425 429, 5xx    another attempt, when Retry-After says so or after the backoff
     an answer that cannot be read      another attempt
     any other status                   dead at once; `supervisor jobs retry ID` goes on after the last finished step
-    a tool that does not exist, or does not take these arguments: the model is told, and can correct itself
+    a tool that does not exist, or does not take these arguments: the model gets the error, and can correct itself
 
 Settings, from the environment:
-    AGENT_URL      an API for chat completions as OpenAI's, which most providers have: http://127.0.0.1:11434/v1
+    AGENT_URL      an OpenAI-compatible API for chat completions, as most providers have: http://127.0.0.1:11434/v1
     AGENT_MODEL    the name of the model there
     AGENT_KEY      the key of the API, if it needs one. AGENT_KEY_FILE names a file that holds it
 
@@ -130,7 +130,7 @@ def use_tool(wanted: Function) -> dict[str, Any]:
 
 
 def _form(tool: Callable[..., Any]) -> TypeAdapter[Any]:
-    """The arguments of *tool*: described for the model, and read. Reading them calls the tool."""
+    """Describes the arguments of *tool* for the model, and validates them. Validation calls the tool."""
     return TypeAdapter(tool)  # type: ignore[arg-type]  # it takes functions too
 
 
@@ -153,7 +153,7 @@ class Refusal(BaseModel):
     """An answer of the API that is an error."""
 
     class Error(BaseModel):
-        """What it says about itself."""
+        """The details of the error."""
 
         message: str
 
@@ -161,7 +161,7 @@ class Refusal(BaseModel):
 
 
 class _NoRedirects(HTTPRedirectHandler):
-    """The key would go along to the other address."""
+    """Refuses redirects, which would send the key to another address."""
 
     def redirect_request(self, *_: object, **__: object) -> None:
         return None
@@ -215,7 +215,7 @@ def _setting(name: str) -> str:
 
 
 def _key() -> str:
-    """The key of the API; empty if there is none. Read at each call: a replaced file counts from the next one on."""
+    """The key of the API; empty if there is none. Each call reads it again, so its file can be replaced."""
     file = os.environ.get("AGENT_KEY_FILE")
     key = (Path(file).read_text(encoding="utf-8") if file else os.environ.get("AGENT_KEY", "")).strip()
     if not (key.isascii() and key.isprintable()):

@@ -1,7 +1,7 @@
 """The kinds of `supervisor demo`: one that works, one that fails once, one that always fails, one that is slow.
 
 With SUPERVISOR_LAB_DATABASE_URL set, each call writes a row to the table `lab_call` there, on a connection
-of its own that commits at once: how often a handler was called stays true whatever becomes of the job.
+of its own that commits at once. So the count of calls is right, whatever happens to the job.
 
     create table lab_call (kind text, job_id bigint, attempt int, pid int, at timestamptz default clock_timestamp())
 

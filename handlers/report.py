@@ -2,14 +2,14 @@
 
     await build.enqueue(conn, day=date(2026, 11, 28))
 
-Its tables, here those of a shop:
+The example uses these tables of a shop:
 
     create table sale (at timestamptz not null, product text not null, quantity int not null, price numeric not null);
     create table sales_report (day date not null, job_id bigint not null, lines jsonb not null, total numeric not null);
 
-Always true: a job that is done has left one report; a run that died, failed or lost its lease has left nothing, in
-whatever moment that was. That holds for what is written on the connection of `job.transaction()`, the
-jobs enqueued on it included. What leaves the database (a mail, a webhook) goes into a job of its own.
+Always true: a job that is done has left one report. A run that died, failed or lost its lease at any point has left
+nothing. That holds for what is written on the connection of `job.transaction()`, the jobs enqueued on it included. What
+leaves the database (a mail, a webhook) goes into a job of its own.
 """
 
 from datetime import UTC, date, datetime, time, timedelta
@@ -36,7 +36,7 @@ returning total, jsonb_array_length(lines)
 
 @handler("report.daily_sales", queue="reports", timeout=60)
 async def build(job: Job, day: date, notify: HookUrl | None = None) -> None:
-    """Sum up the sales of *day* (UTC); tell *notify* when the report is there."""
+    """Sum up the sales of *day* (UTC); send a webhook to *notify* when the report is stored."""
     since = datetime.combine(day, time(), UTC)
     async with job.transaction() as conn:
         cursor = await conn.execute(

@@ -1,4 +1,4 @@
-"""Deliver an event to a URL, signed, so that the receiver can trust it and tell a repetition.
+"""Deliver an event to a URL, signed, so that the receiver can trust it and detect duplicates.
 
     await deliver.enqueue(conn, url="https://example.com/hook", event="order.paid", data={"order": 7})
 
@@ -13,8 +13,8 @@ the same one, and the same body.
     410, other 3xx                dead at once: no attempt can help
 
 Settings, from the environment:
-    WEBHOOK_SECRET    the key: "whsec_" and base64. Of another text two signatures are sent, one with the text
-                      itself as the key and one with what it is as base64: receivers' libraries differ there.
+    WEBHOOK_SECRET    the key: "whsec_" and base64. Any other text gives two signatures, because receivers'
+                      libraries differ: one uses the text itself as the key, the other decodes it as base64.
                       WEBHOOK_SECRET_FILE names a file that holds it
     WEBHOOK_ALLOW_NETWORKS=10.0.0.0/8,127.0.0.0/8
                       networks that may be reached though they are not public; none by default
@@ -57,7 +57,7 @@ from pydantic_core import PydanticCustomError
 from handlers._addresses import Address, Refused, resolve
 from supervisor import Backoff, Cancel, Job, Retry, handler
 
-with contextlib.suppress(ImportError):  # said when it is needed
+with contextlib.suppress(ImportError):  # a delivery reports that httpx is missing
     import httpx  # here, so that the workers share it and the first delivery does not wait for it
 
 CONNECT_S: Final = 5.0
@@ -69,11 +69,11 @@ RETRY_AFTER_S: Final = (1.0, 86_400.0)
 """Retry-After is followed within these bounds: not at once, and not in a year."""
 
 TRY_AGAIN: Final = frozenset({302, 303, 307, *range(400, 500)} - {410})
-"""A receiver that answers 404 may be in the middle of a deploy, and one that answers 400 may be mended."""
+"""A receiver that answers 404 may be in the middle of a deploy, and one that answers 400 may get fixed."""
 
 
 def check_url(url: str) -> str:
-    """*url* if it may be stored and called; the error's type says what is wrong, and never quotes it."""
+    """Return *url* if it may be stored and called. An error's type names the fault; no error quotes the URL."""
     try:
         parts = urlsplit(url)
         host = parts.hostname
@@ -119,11 +119,11 @@ async def _deliver(job: Job, url: str, event: str, data: dict[str, Any]) -> None
         "host": target.netloc.decode("ascii"),
         "content-type": "application/json",
         "user-agent": "pg-supervisor-webhook/1",
-        "accept-encoding": "identity",  # what is read is then what was sent: no small answer unpacks to a large one
+        "accept-encoding": "identity",  # no compression: a small answer could unpack to a huge one
         **signed(f"job_{job.id}", int(time.time()), body, keys()),
     }
     try:
-        # As it is sent in the Host header: another reading of the name may lead to another host.
+        # Use the name as the Host header has it: another encoding of it may lead to another host.
         addresses = await resolve(
             target.raw_host.decode("ascii"), target.port or (443 if target.scheme == "https" else 80)
         )
@@ -151,7 +151,7 @@ async def _deliver(job: Job, url: str, event: str, data: dict[str, Any]) -> None
 async def _post(
     target: "httpx.URL", address: Address, headers: dict[str, str], body: bytes
 ) -> "AsyncGenerator[httpx.Response]":
-    """Post to *address*, in the name of *target*'s host: in its Host header and, with TLS, its certificate."""
+    """Post to *address*. The Host header and the check of the TLS certificate use the host of *target*."""
     httpx = _httpx()
     # One connection per delivery. A shared pool would be keyed by address, and so lend a connection whose certificate
     # was checked for one host to another host at the same address. The costly part, the TLS context, is shared.
@@ -217,7 +217,7 @@ def signed(message_id: str, timestamp: int, body: bytes, keys: Sequence[bytes]) 
 
 
 def keys() -> tuple[bytes, ...]:
-    """The signing keys. Read at each delivery: a replaced file counts from the next one on."""
+    """The signing keys. Each delivery reads them again, so their file can be replaced."""
     file = os.environ.get("WEBHOOK_SECRET_FILE")
     try:
         text = Path(file).read_text(encoding="utf-8").strip() if file else os.environ.get("WEBHOOK_SECRET", "").strip()
@@ -234,7 +234,7 @@ def keys() -> tuple[bytes, ...]:
 
 
 def _decoded(text: str) -> bytes | None:
-    """*text* from base64, with or without its padding; None if it is none."""
+    """*text* from base64, with or without its padding; None if it is not base64."""
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except (binascii.Error, ValueError):
@@ -248,7 +248,7 @@ def retry_after(value: str | None, date: str | None = None) -> float | None:
     """Seconds to wait, from Retry-After in seconds or as an HTTP date; None if there is none that makes sense.
 
     Args:
-        date: The answer's Date header. A date to wait for is by the receiver's clock, so it is compared with
+        date: The answer's Date header. A date in Retry-After is in the receiver's time, so it is compared with
             this rather than with ours.
     """
     if value is None:

@@ -32,7 +32,7 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 UV: Final = (sys.executable, "-m", "uv")
 CHART: Final = f"deploy/helm/{NAME}"
 IMAGES: Final = {"service": "", "runtime": "-runtime"}
-"""Targets of the Dockerfile, with the ends of their tags."""
+"""Targets of the Dockerfile, with the suffixes of their tags."""
 PLACES: Final = {
     "pyproject.toml": r'^version = "',
     "Dockerfile": r"^ARG VERSION=",
@@ -40,7 +40,7 @@ PLACES: Final = {
     "deploy/kubernetes/overlays/*/kustomization.yaml": r"newTag: ",
     "docs/install.md": r"pg_supervisor-|@v",
 }
-"""The files that contain the version, with what stands before it."""
+"""The files that contain the version, each with the text that precedes it."""
 UNRELEASED: Final = "## Unreleased\n"
 
 
@@ -169,7 +169,7 @@ def write_sums(made: Path) -> None:
 
 
 def release(version: str, helm: str, work: Path) -> None:
-    """Make the release, with the help of the empty directory *work*."""
+    """Make the release, using the empty directory *work* for temporary files."""
     check(version, helm)
     clone, made, notes = work / "clone", work / "made", changes()
     run("git", "clone", ROOT, clone)

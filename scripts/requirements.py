@@ -2,7 +2,7 @@
 
     python scripts/requirements.py dashboard,webhook > requirements.txt
 
-Always true: what pyproject.toml names is the only list there is. Extras that name further extras of this
+Always true: pyproject.toml is the only list of requirements. Extras that name further extras of this
 project are followed.
 """
 

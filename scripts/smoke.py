@@ -2,7 +2,7 @@
 
     python scripts/smoke.py
 
-It needs nothing but the package with its extras. What goes wrong ends it with an error; no time is judged.
+It needs nothing but the package with its extras. Any failure ends it with an error. It does not measure speed.
 """
 
 import importlib
@@ -39,12 +39,12 @@ async def written(job: Job, n: int) -> int:
 KINDS = ("smoke.async", "smoke.thread", "smoke.written")
 EACH = 20
 DEADLINE_S = 60.0
-# They import a library that is the user's own choice, or run something.
+# These modules import an optional library, or run a program when they are imported.
 LEFT_OUT = ("supervisor.adapters.", "supervisor.django", "supervisor.sqlalchemy", "supervisor.testing.pytest")
 
 
 def import_all() -> int:
-    """Import each module of the package; how many there are."""
+    """Import each module of the package, and return their number."""
     names = [found.name for found in pkgutil.walk_packages(supervisor.__path__, "supervisor.")]
     wanted = [name for name in names if not name.startswith(LEFT_OUT) and not name.endswith("__main__")]
     for name in wanted:
@@ -98,6 +98,6 @@ def run_jobs(url: str, home: Path) -> None:
 if __name__ == "__main__":
     count = import_all()
     with tempfile.TemporaryDirectory() as made, EmbeddedPostgres() as server:
-        os.chmod(made, 0o711)  # noqa: S103 - the account of the server passes through
+        os.chmod(made, 0o711)  # noqa: S103 - the server's account must be able to enter it
         run_jobs(server.start(Path(made) / "pg"), Path(made))
     print(f"{count} modules import, {len(KINDS) * EACH} jobs ran, and the service stopped with code 0")

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes the secrets of compose.yaml where they are not there yet: each a file, readable by the account that needs it and
+# Creates the missing secrets of compose.yaml. Each is a file, readable by the account that needs it and
 # by that account's group. A container of yours that runs as another user reads database_url with `group_add: ["10001"]`.
 #
 #   /secrets/db_password          postgres reads it as root, before it becomes another user
@@ -7,8 +7,8 @@
 #   /secrets/dashboard_token      dashboard
 #   /secrets/grafana_password     grafana
 #
-# Never changes what one that is there says: the database keeps the password it was made with. To bring your own, put
-# them into the volume before, or set SECRETS_DIR to a directory that has them.
+# The content of an existing secret never changes, because the database keeps its first password. To use your own
+# secrets, put them into the volume before the first start, or set SECRETS_DIR to a directory that has them.
 set -eu
 umask 077
 cd /secrets
@@ -23,7 +23,7 @@ make() { # NAME UID: standard input becomes the file, if there is none
         mv "$1.new" "$1"
         echo "made $1"
     elif [ "$(stat -c '%u:%g:%a' "$1")" = "$2:$2:400" ]; then
-        chmod 0440 "$1" # made by a release that let only the account itself read it
+        chmod 0440 "$1" # an existing file may not be readable by the group
     fi
 }
 

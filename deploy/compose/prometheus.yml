@@ -13,7 +13,7 @@ scrape_configs:
         type: A
         port: 9090
         refresh_interval: 5s
-  # Where the profile broker is up.
+  # Relays run only with the profile `broker`.
   - job_name: supervisor-relay
     dns_sd_configs:
       - names: [relay]

@@ -1,7 +1,7 @@
 """The image's HEALTHCHECK: exit code 0 once the service has been ready, and from then on while its loop turns.
 
     python -IS livez.py               the service, a relay, a consumer
-    python -IS livez.py 9180 /login   the dashboard: a page that asks for nothing
+    python -IS livez.py 9180 /login   the dashboard: a page that needs no login
 
     starting   /livez answers, /readyz says "starting"   not healthy yet: `docker compose up --wait` waits, or fails
     later      /livez answers, whatever /readyz says     healthy
@@ -9,10 +9,10 @@
 With SUPERVISOR_HEALTH_PORT=off there is no page to ask, and the container is healthy while it runs. With `auto` the
 port is in the file that the service keeps in its run directory.
 
-Nothing but sockets, so that a look every few seconds costs no more than the start of an interpreter.
+It uses plain sockets, so that a check every few seconds costs no more than the start of an interpreter.
 
-Always true: a container that has been ready is not unhealthy for a database that is away. Where a platform replaces
-unhealthy containers, a new one could not reach it either.
+Always true: a container that has been ready stays healthy while the database is unreachable. Some platforms replace
+unhealthy containers, but a new one could not reach the database either.
 """
 
 import json
@@ -39,7 +39,7 @@ def ask(host: str, port: int, path: str) -> tuple[bool, str]:
 
 
 def chosen_port() -> str:
-    """The port that the service found for `auto`; OSError when it has not said so."""
+    """The port that the service chose for `auto`. Raises OSError if it has not written its run file."""
     run_files = sorted(Path(os.environ.get("SUPERVISOR_RUN_DIR", "")).glob("parent-*.json"), key=os.path.getmtime)
     if not run_files:
         raise OSError("no service has written its port to SUPERVISOR_RUN_DIR: give SUPERVISOR_HEALTH_PORT a number")
@@ -54,7 +54,7 @@ def main() -> int:
         print("SUPERVISOR_HEALTH_PORT is off: there is no page to ask")
         return 0
     host = os.environ.get("SUPERVISOR_HEALTH_HOST", "")
-    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - not bound to, compared
+    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - only compared
     try:
         port = chosen_port() if port == "auto" else port
         ok, text = ask(host, int(port), sys.argv[2] if len(sys.argv) > 2 else "/livez")

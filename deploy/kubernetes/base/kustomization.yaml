@@ -9,7 +9,7 @@ resources:
   - service.yaml
   - poddisruptionbudget.yaml
   - networkpolicy.yaml
-# The settings have a name of their own for each content: a changed one is a new rollout.
+# The name of the ConfigMap depends on its content, so a changed setting starts a rollout.
 configMapGenerator:
   - name: supervisor-settings
     envs: [settings.env]

@@ -1,6 +1,6 @@
-# The dashboard, by itself: it needs the database and nothing of the pods that run jobs. Behind a token; reached by
+# The dashboard in its own pod. It needs only the database, and a token protects it. Open it with
 #   kubectl -n supervisor port-forward service/supervisor-dashboard 9180:80
-# or by an Ingress of yours, for which SUPERVISOR_DASHBOARD_ROOT_PATH and _ALLOWED_HOSTS are there.
+# or through your own Ingress: see SUPERVISOR_DASHBOARD_ROOT_PATH and _ALLOWED_HOSTS.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

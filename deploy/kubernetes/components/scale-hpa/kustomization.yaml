@@ -1,4 +1,4 @@
-# Replicas by the age of the oldest due job, by a plain HorizontalPodAutoscaler. Needs an external metrics API that
+# Scales by the age of the oldest due job, with a plain HorizontalPodAutoscaler. Needs an external metrics API that
 # knows the metric, as the Prometheus adapter does with
 #
 #   externalRules:
@@ -10,7 +10,7 @@ apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
   - horizontalpodautoscaler.yaml
-# The scaler counts, so the deployment does not. Take `replicas` out of the overlay too: each apply would set it back.
+# The scaler sets the number of replicas. Remove `replicas` from the overlay too: each apply would reset it.
 patches:
   - target: {kind: Deployment, name: supervisor}
     patch: |-

@@ -9,6 +9,7 @@ spec:
       containers:
         - name: supervisor
           resources:
-            # No limit on processor time: a throttled parent renews late. Workers are counted by SUPERVISOR_PROCESSES.
+            # No limit on processor time: a throttled parent renews its leases late. SUPERVISOR_PROCESSES limits the
+            # load.
             requests: {cpu: "2", memory: 1Gi}
             limits: {memory: 1Gi}

@@ -5,5 +5,5 @@ metadata:
 spec:
   template:
     spec:
-      # As the drain is longer here, so is what a relay may take for what is on its way.
+      # The drain is longer in this overlay, so a relay also has more time for its events in flight.
       terminationGracePeriodSeconds: 80
