@@ -7,9 +7,9 @@
                service_process.py --settings--> `python -m supervisor.cli.attached`, the usual parent with its workers
                           <--ready, or why not--
 
-Always true: the service is a process of its own, with a session of its own. So no signal handler of the application is
-replaced, Ctrl-C in a terminal reaches the application only, and the service notices the end of its owner however that
-dies.
+Always true: the service is a process of its own, in a Unix session of its own. So no signal handler of the application
+is replaced, Ctrl-C in a terminal reaches the application only, and the service notices the end of its owner however the
+owner dies.
 
 Elsewhere: the program that runs (cli/attached.py).
 """

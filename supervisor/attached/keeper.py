@@ -2,7 +2,7 @@
 
     another process of this server runs it --> wait for the turn
     our turn --> start it --ready--> watch it --it ends by itself--> start it again, after a pause that grows
-                    '-- at the first start an error ends it all: `start` raises it
+                    '-- at the first start an error is final: `start` raises it
 
 Always true: `stop` returns when the service has ended. No error of a later start reaches the owner: it is logged.
 """
@@ -29,7 +29,7 @@ log = logging.getLogger("supervisor")
 
 
 class Keeper:
-    """The service of *spec*. A start that takes longer than *start_timeout_s* has failed."""
+    """Keeps the service of *spec* running. A start that takes longer than *start_timeout_s* has failed."""
 
     def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:
         self._spec = spec
@@ -96,7 +96,7 @@ class Keeper:
             pause_s = min(_PAUSES_S[1], 2 * pause_s)
 
     def _our_turn(self) -> bool:
-        """Wait until no other process of this server runs the service. Returns False if none is wanted any more."""
+        """Wait until no other process of this server runs the service. Returns False if `stop` was called."""
         while not self._stopping.is_set():
             if self._turn.take():
                 return True
@@ -106,7 +106,7 @@ class Keeper:
         return False
 
     def _serve(self) -> bool:
-        """Run a service to its end. Returns False if that was wanted."""
+        """Run a service to its end. Returns False if `stop` ended it."""
         process = AttachedProcess(self._spec, self._stop_read)
         if process.ready(self._start_timeout_s):
             self._turn.note_ready()

@@ -1,6 +1,6 @@
 """One attached service: how it is started and stopped, and how both sides learn of the other's end.
 
-    owner    sends an Order over a socket, which stays open --> service: it begins
+    owner    sends a ServiceSpec; the socket stays open     --> service: it begins
              <-- None when every worker takes jobs, or the error that keeps it from running
              closes the socket, or dies --> service: it drains and exits
 

@@ -2,11 +2,11 @@
 
     take --> this process runs the service --ready--> the others run none --leave, or death--> the next one takes it
 
-The processes of one server share a process group. They meet at a lock file whose name is made of that group and of
+The processes of one server share a process group. They use one lock file whose name is made of that group and of
 what the service would run. The kernel releases the lock when its process ends.
 
-Always true: in doubt a process runs a service of its own. Several services share the work, so this is only a matter of
-cost.
+Always true: in doubt a process runs a service of its own. Several services share the work, so an extra one only costs
+resources.
 """
 
 from __future__ import annotations

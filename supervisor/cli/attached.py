@@ -62,7 +62,7 @@ class _Owner:
 
 
 def main() -> int:
-    """Run the service that the owner orders. Returns the exit code."""
+    """Run the service that the owner describes. Returns the exit code."""
     Systemd.take()  # only the owner reports to systemd
     fd = int(sys.argv[1])
     os.set_inheritable(fd, False)

@@ -1,7 +1,7 @@
 """The common part of all commands for many jobs: shared options, dry run, confirmation, output and exit code.
 
     command line --> a command's own options -> JobCommand
-                 --> Selection ---------------> ids or a filter    --dry-run: print how many jobs match, do nothing
+                 --> JobSelection ------------> ids or a filter    --dry-run: print how many jobs match, do nothing
                  --> How                              |
                                                       '-- confirmation, batches --> output and exit code
 

@@ -20,7 +20,7 @@ def failures(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List what dead and retried jobs have failed of, the latest failure first."""
+    """List the failures of dead and retried jobs, the latest failure first."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import failures as failures_sql

@@ -61,13 +61,13 @@ class RetryCommand(JobCommand):
                 min=1,
                 max=MOST_REHEARSED,
                 metavar="COUNT",
-                help="Run so many of the jobs, undo all that they write, and print how they would end.",
+                help="Run this many of the jobs, undo all that they write, and print how they would end.",
             ),
         ] = None,
         canary: Annotated[
             str | None,
             typer.Option(
-                metavar="SHARE", help="Retry this share first, such as 1%, then ever more while it goes well."
+                metavar="SHARE", help="Retry this share first, such as 1%, then larger ones while they succeed."
             ),
         ] = None,
     ) -> None:

@@ -1,6 +1,6 @@
 """`supervisor jobs list` and `show`: print jobs in any state.
 
-Elsewhere: a job's steps in order (story.py); commands that change jobs (job_commands.py).
+Elsewhere: a job's history (story.py); commands that change jobs (job_commands.py).
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ def _lines(value: Any) -> list[str]:
 
 
 _MOST_OF_VALUE = 120
-_NEVER = 9999  # the year of a run_at that stands for none
+_NEVER = 9999  # a run_at in this year means "never"
 _TIMES = ("created_at", "run_at", "start_by", "started_at", "finished_at", "cancel_at", "locked_until")
 
 

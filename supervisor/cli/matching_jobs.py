@@ -1,12 +1,12 @@
 """Apply one command to many jobs in batches. The jobs are given by ids or by a filter.
 
-    ids      --------------------------------> batches --steps--> the result for each job
+    ids      --------------------------------> batches --apply--> the result for each job
     filter --count, ask--> ids, page by page --^
            --count------> print the count, and do nothing         (--dry-run)
 
 Always true: each batch is committed by itself. If a long command is interrupted, the finished batches stay done, the
-command prints how many jobs that were, and it can be repeated. A filter never reaches jobs that were enqueued after the
-command began.
+command prints how many jobs it changed, and it can be repeated. A filter never reaches jobs that were enqueued after
+the command began.
 
 Elsewhere: the statements (db/queries/job_commands.py); the commands (job_commands.py); options, output and exit codes
 (bulk_command.py).
@@ -151,7 +151,7 @@ def _send(
     all_of: Callable[[ApplyToBatch], Operation[None]],
     total: int | None,
 ) -> list[int]:
-    """Run the steps of *all_of*, which apply the command batch by batch. Return the ids that were not found."""
+    """Run the operation of *all_of*, which applies the command batch by batch. Return the ids that were not found."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     from supervisor.cli import output

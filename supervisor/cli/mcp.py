@@ -196,7 +196,7 @@ class ToolRunner:
         return code
 
     def _was_rehearsed(self, code: str, words: list[str]) -> bool:
-        """Whether *code* is of a dry run of these *words*. It counts once."""
+        """Whether a dry run of these *words* returned *code*. Each code is valid once."""
         known, at = self._rehearsed.get(code, (None, 0.0))
         if known != words or time.monotonic() - at >= _CODE_LASTS_S:
             return False
@@ -244,7 +244,7 @@ def _program() -> list[str]:
 
 
 def _assistant() -> str:
-    """Who gives the commands, as operators read it later."""
+    """The name that is stored with the assistant's commands, for operators."""
     from supervisor.cli.queues import user_name
 
     user = user_name()

@@ -41,7 +41,7 @@ def _shortened(value: Any, chars: int, items: int, path: str, left_out: dict[str
     """*value* with shorter texts and lists. Notes in *left_out* how many characters or entries are missing where."""
     if isinstance(value, str) and len(value) > chars:
         left_out[path] = len(value) - chars
-        return f"{value[: chars // 4]} ... {value[-(chars - chars // 4) :]}"  # an error stands at its traceback's end
+        return f"{value[: chars // 4]} ... {value[-(chars - chars // 4) :]}"  # a traceback ends with the error
     if isinstance(value, list):
         if len(value) > items:
             left_out[path] = len(value) - items

@@ -14,7 +14,7 @@ NeedArgument = Annotated[
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """List what jobs lack or have lacked lately. What is not listed works."""
+    """List the needs that are away, or were recently. All others work."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.needs import needs
@@ -56,7 +56,7 @@ def close(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Hold the jobs that need something. Running jobs go on."""
+    """Close a need, so that its jobs wait. Running jobs go on."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.queues import user_name
@@ -81,7 +81,7 @@ def open_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Let all jobs run that need something. If it is still away, it closes again."""
+    """Open a need, so that its jobs run. If it is still away, it closes again."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.needs import open_need

@@ -20,7 +20,7 @@ _BATCH = 500
 
 
 def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Show how many events are pending and parked, and which relays run, or how Debezium does."""
+    """Show how many events are pending and parked, and which relays run, or the state of Debezium."""
     from supervisor.cli import debezium, output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import debezium as debezium_sql

@@ -5,7 +5,7 @@
 
 The service is a process of its own (attached/service_process.py), so it starts with nothing of the old code.
 
-Always true: an error in the handlers never ends this command. At its start too it waits for the next change.
+Always true: an error in the handlers never ends this command. It waits for the next change, even at its start.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 _LOOK_EVERY_S: Final = 0.3
-_SHARE: Final = 5  # the looks take a fifth of the time at most, however many files there are
+_SHARE: Final = 5  # the scans take a fifth of the time at most, however many files there are
 _NAMED: Final = 5
 _STOP: Final = b"stop"
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)

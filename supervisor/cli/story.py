@@ -1,4 +1,4 @@
-"""`supervisor jobs story`: prints what happened to one job, step by step."""
+"""`supervisor jobs story`: prints what happened to one job, in order."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def story(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show what happened to one job: each step with its time, its errors in full, and what was not kept."""
+    """Show what happened to one job: each event with its time, its errors in full, and what was not kept."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job

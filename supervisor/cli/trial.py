@@ -1,4 +1,4 @@
-"""`supervisor jobs retry` with --rehearse or --canary: find out first, or retry a few at first.
+"""`supervisor jobs retry` with --rehearse or --canary: test a retry, or begin it with a few jobs.
 
 Elsewhere: the rehearsal (rehearsal.py); the rounds of a canary (client/canary.py); the command (job_commands.py).
 """
@@ -79,7 +79,7 @@ def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, c
 
 
 def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, share: float, *, as_json: bool) -> None:
-    """Retry a share of the jobs, then ever more. Stop when they fail again."""
+    """Retry a share of the jobs, then larger shares. Stop when they fail again."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection

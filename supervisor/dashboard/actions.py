@@ -1,5 +1,7 @@
-"""The commands of an operator: jobs' retry, cancel, another time, letting a key go; queues' pause and limit; cron
-entries' pause and run; parked events' replay and drop.
+"""Carries out an operator's commands.
+
+Jobs: retry, cancel, reschedule, release an ordering key. Queues: pause, limit. Cron entries: pause, run. Parked events:
+replay, drop.
 
     form --check--> commands of jobs, queues, schedules, events --> back to the page, with numbers in its address
 
@@ -35,12 +37,12 @@ from supervisor.schedules import pause_schedule, resume_schedule, run_schedule
 
 COMMANDS: Final = ("retry", "cancel", "force", "reschedule", "release", "answer")
 FORCE_S: Final = 5.0
-"""How long a handler may take to stop before its worker is killed, where a job is cancelled by force."""
+"""How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
 FAILURE_COMMANDS: Final = {
     "retry": "",
     "rehearse": "Some of the jobs are rehearsed. The list will say how they would end.",
-    "canary": "One in a hundred of the jobs is retried first, then ever more while they go well.",
+    "canary": "One in a hundred of the jobs is retried first, then larger shares while they succeed.",
     "stop": "No more of the jobs are retried.",
 }
 SCHEDULE_COMMANDS: Final = {"pause": "pause_schedule", "resume": "resume_schedule", "run": "run_schedule"}
@@ -48,7 +50,7 @@ _NEED_TEXTS: Final = {
     "open_need": "Its jobs run again. If it is still away, they wait again and lose no attempts.",
     "close_need": "Its jobs wait for an hour at most. Running ones go on.",
 }
-_ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: what runs goes on", "resume_all": "resumed"}
+_ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: running jobs go on", "resume_all": "resumed"}
 _SCHEDULE_TEXTS: Final = {
     "pause_schedule": "The entry is paused: it adds no jobs.",
     "resume_schedule": "The entry runs again, from its next time on.",
@@ -56,8 +58,8 @@ _SCHEDULE_TEXTS: Final = {
 }
 EVENT_COMMANDS: Final = {"replay": outbox_sql.replay, "drop": outbox_sql.drop}
 _EVENTS_TEXTS: Final = {
-    "replay": "back in the outbox, at their old places; what their keys held back follows.",
-    "drop": "dropped: they are never published; what their keys held back goes on.",
+    "replay": "back in the outbox, at their old places; later events of their keys follow.",
+    "drop": "dropped: they are never published; later events of their keys are sent.",
 }
 _MOST_IDS: Final = 200
 _LONGEST_DELAY_S: Final = 10 * 366 * 86400.0
@@ -69,7 +71,7 @@ log = get_logger("dashboard")
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """What became of the jobs of one command; `taken`: left alone, a living job has their unique key."""
+    """The result of one command. `taken` counts jobs left alone because another job holds their unique key."""
 
     command: str
     done: int = 0
@@ -81,7 +83,7 @@ class Done:
         return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
 
     def query(self) -> dict[str, int | str]:
-        """For the address of the page that is shown next."""
+        """The result as parameters for the address of the next page."""
         numbers = {"done": self.done, "asked": self.asked, "taken": self.taken, "missing": self.missing}
         return {"said": self.command, **{name: number for name, number in numbers.items() if number}}
 
@@ -100,14 +102,12 @@ class Done:
         return not (self.taken or self.missing)
 
     def text(self) -> str:
-        """In words."""
+        """The result as a message for the operator."""
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
         if self.command in _SCHEDULE_TEXTS:
             return (
-                "A job with its unique key is there: nothing was added."
-                if self.taken
-                else _SCHEDULE_TEXTS[self.command]
+                "Another job holds its unique key: nothing was added." if self.taken else _SCHEDULE_TEXTS[self.command]
             )
         if self.command in _ALL_QUEUES_TEXTS:
             return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_TEXTS[self.command]}."
@@ -120,10 +120,10 @@ class Done:
             return " ".join(sentences)
         if self.command in QUEUE_COMMANDS:
             queue_texts = {
-                "pause": "The queue is paused: what runs goes on.",
+                "pause": "The queue is paused: running jobs go on.",
                 "resume": "The queue gives jobs again.",
-                "limit": "The limit is set; it holds as soon as a supervisor has counted what runs.",
-                "unlimit": "However many of its jobs may run at one time.",
+                "limit": "The limit is set; it holds as soon as a supervisor has counted the running jobs.",
+                "unlimit": "The queue has no limit on running jobs.",
                 "rate": "The rate is set; it holds from now on.",
                 "unrate": "The queue has no rate.",
             }
@@ -133,7 +133,7 @@ class Done:
             "cancel": "cancelled",
             "force": "cancelled",
             "reschedule": "given another time",
-            "release": "no longer holding the ordering key: the next one goes",
+            "release": "no longer holding the ordering key: the next job can run",
             "answer": "put back into the queue, with your answer",
         }
         parts = []
@@ -143,9 +143,7 @@ class Done:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs(self.asked)} running and told to stop{limit}.")
         if self.taken:
-            parts.append(
-                f"{_jobs(self.taken)} left alone: a living job has the same unique key; cancel that one first."
-            )
+            parts.append(f"{_jobs(self.taken)} left alone: another job has the same unique key; cancel that one first.")
         if self.missing:
             need = {"retry": "neither dead nor cancelled", "cancel": "neither queued nor running"}
             need |= {"force": need["cancel"], "release": "not holding an ordering key", "answer": "not dead"}
@@ -255,7 +253,7 @@ async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], 
 
 
 def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) -> Callable[[Conn, str], object]:
-    """What is to be done on a connection. Raises RequestRefused or InvalidQueue before it is."""
+    """Check the form, and return a function that sends its command. Raises RequestRefused or InvalidQueue."""
     match command:
         case "pause":
             return lambda conn, schema: pause_queue(conn, queue, by=who, schema=schema)
@@ -271,7 +269,7 @@ def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) ->
         case "limit":
             most = fields.get("max_running", "").strip()
             if not (most.isascii() and most.isdigit() and len(most) <= 5):
-                raise RequestRefused(400, "How many may run at most is a number.")
+                raise RequestRefused(400, "The limit must be a number.")
             return lambda conn, schema: set_queue(conn, queue, max_running=int(most), schema=schema)
         case _:
             raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
@@ -330,7 +328,7 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
 
 
 async def _send(answers: SharedAnswers, make: Callable[[str], Operation[T]]) -> T:
-    """Run the steps that *make* returns for the schema; committed when this returns."""
+    """Run the operation that *make* returns for the schema, and commit it."""
     return await answers.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
 
 
@@ -346,7 +344,7 @@ def chosen_ids(texts: Sequence[str], what: str = "job") -> list[int]:
 
 
 def when(fields: Mapping[str, str]) -> dict[str, Any]:
-    """The time a form gives: `at` (ISO, UTC unless it says otherwise), or `in` with `unit` (s, min, h, d); now."""
+    """The time in a form: `at` (ISO, UTC by default), or `in` with `unit` (s, min, h, d). Without either, now."""
     at, delay = fields.get("at", "").strip(), fields.get("in", "").strip()
     if at and delay:
         raise RequestRefused(400, "Give a point in time or a delay, not both.")

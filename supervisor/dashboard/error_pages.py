@@ -1,6 +1,6 @@
 """The page that is shown if a request fails. It never contains a traceback.
 
-    Refused                   400, 403 or 404, with the reason
+    RequestRefused            400, 403 or 404, with the reason
     an error of the database  503, with its message and what to do
     anything else             500; only the log has the traceback
 

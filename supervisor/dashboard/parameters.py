@@ -1,4 +1,4 @@
-"""Reads the parameters of an address. Each function raises RequestRefused, with the name, for a value that is not valid."""
+"""Reads the parameters of an address. Each function raises RequestRefused, with the name, for an invalid value."""
 
 from collections.abc import Collection, Mapping
 from typing import Final

@@ -76,7 +76,7 @@ def _short(count: int) -> str:
 
 
 def of_times(periods: Sequence[Times]) -> Plot:
-    """The mean as a line, before an area up to the bound of 95%. The scale is logarithmic."""
+    """The mean as a line, in front of an area up to the 95th percentile. The scale is logarithmic."""
     values = {
         x: (mean, _last_bound(one) if bound == inf else bound)
         for x, one in enumerate(periods)

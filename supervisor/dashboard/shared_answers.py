@@ -56,7 +56,7 @@ class SharedAnswers:
         return answer
 
     def _drop_old(self) -> None:
-        """Names contain what users search for, so there is no end to them."""
+        """Drop old results. Their names contain what users search for, so their number has no other limit."""
         now = time.monotonic()
         self._answers = {name: one for name, one in self._answers.items() if now < one[0] or not one[1].done()}
 

@@ -1,6 +1,6 @@
 """Rehearsals and canaries that operators start on the page Failures. They go on after the request that started them.
 
-    page Failures --start--> a task per failure: rehearse a sample, or retry ever more of its dead jobs
+    page Failures --start--> a task per failure: rehearse a sample, or retry growing shares of its dead jobs
                   <--texts--
 
 Always true: there is one trial per failure at a time. A canary ends with the dashboard's process: the jobs that it has

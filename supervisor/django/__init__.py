@@ -8,10 +8,10 @@
 
     settings.py --settings.py--> SUPERVISOR_* variables        database.py: which database, its address, its schema
     task.enqueue() --backend.py--> a job --discovery.py, running.py--> the task, in a worker
-    jobs, queues, schedules --models.py--> admin/
+    jobs, queues, schedules --models.py--> admin.py
 
-Always true: importing this package imports nothing of Django, so that it can stand in INSTALLED_APPS. Names are loaded
-when they are first used.
+Always true: importing this package imports nothing of Django, so that it can be listed in INSTALLED_APPS. Names are
+loaded when they are first used.
 
 Elsewhere: enqueueing on Django's connection (adapters/django.py); its connections in workers (worker/frameworks.py);
 the page for users (docs/django.md).

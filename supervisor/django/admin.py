@@ -1,7 +1,7 @@
 """Jobs, queues and schedules in Django's admin, with the commands retry, cancel, pause, resume and run.
 
 Permissions are Django's own: `supervisor.view_job` shows jobs, and `supervisor.change_job` allows commands for them.
-The same holds for `queue` and `schedule`. The admin's history of an object has the commands.
+The same holds for `queue` and `schedule`. The admin's history of an object lists the commands that it got.
 
 Always true: nothing here edits a table: each command is a function of the package. Texts of users and handlers are only
 shown as text. No page reads the whole history: counts stop at a limit, and the order is that of the ids.
@@ -73,11 +73,11 @@ class QueueAdminBase(Base):
     list_per_page = 50
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Nobody: jobs are enqueued by code."""
+        """Never: jobs are enqueued by code."""
         return False
 
     def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Nobody: the service deletes old jobs."""
+        """Never: the service deletes old jobs."""
         return False
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
@@ -87,7 +87,7 @@ class QueueAdminBase(Base):
     def command(
         self, request: HttpRequest, objects: Iterable[Model], do: Callable[[Model], object], did: str, not_done: str
     ) -> None:
-        """Do something with each of *objects*, and tell the user how often it *did* change anything."""
+        """Apply a command to each of *objects*, and report how many it changed. *did* is the verb for that."""
         changed = unchanged = 0
         for one in objects:
             try:
@@ -119,7 +119,7 @@ class QueueListFilter(Filter):
         return [(name, clean(name)) for (name,) in rows]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Its jobs."""
+        """The jobs of the chosen queue."""
         return queryset.filter(queue=self.value()) if self.value() else queryset
 
 
@@ -148,7 +148,7 @@ class JobAdmin(QueueAdminBase):
 
     @admin.display(description="attempts")
     def tries(self, job: Job) -> str:
-        """The attempts, of how many."""
+        """The number of attempts, and their limit."""
         return f"{job.attempts} of {job.max_attempts}"
 
     @admin.display(description="last error", empty_value="")
@@ -183,7 +183,7 @@ class JobAdmin(QueueAdminBase):
         return [name for name in shown if getattr(obj, name, None) not in (None, "")] + ["payload_", "headers_"]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        """All of them."""
+        """All fields are read-only."""
         return self.get_fields(request, obj)
 
     @admin.display(description="payload")
@@ -290,7 +290,7 @@ class ScheduleAdmin(QueueAdminBase):
 
     @admin.action(permissions=["change"], description="Pause selected schedules")
     def pause(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Let them add no jobs until they are resumed."""
+        """Pause the schedules: they add no jobs until they are resumed."""
         by = _user(request)
         self.command(
             request,
@@ -302,7 +302,7 @@ class ScheduleAdmin(QueueAdminBase):
 
     @admin.action(permissions=["change"], description="Resume selected schedules")
     def resume(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Let them add jobs again."""
+        """Resume the schedules."""
         self.command(
             request,
             queryset,
@@ -313,7 +313,7 @@ class ScheduleAdmin(QueueAdminBase):
 
     @admin.action(permissions=["change"], description="Add a job of selected schedules now")
     def run(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Add a job of each, now."""
+        """Add a job for each schedule now."""
         by = _user(request)
         self.command(
             request,

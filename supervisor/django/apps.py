@@ -1,6 +1,6 @@
 """The app of a Django project: `INSTALLED_APPS += ["supervisor.django"]`.
 
-Elsewhere: what it brings (__init__.py).
+Elsewhere: what the app offers (__init__.py).
 """
 
 from typing import Any
@@ -25,7 +25,7 @@ class SupervisorConfig(AppConfig):
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:
-        """Register the system checks, and what follows each `migrate`."""
+        """Register the system checks, and the receiver that runs after each `migrate`."""
         from supervisor.django.checks import check_queue, check_schema
         from supervisor.django.schema import after_migrate
 

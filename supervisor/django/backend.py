@@ -8,7 +8,8 @@
         send_receipt.using(ordering_key=f"order:{order.pk}").enqueue(order.pk)
 
 Always true: what cannot be stored is refused before a statement is sent, and the transaction can go on. The result that
-`enqueue` returns is what `get_result` returns. Only the time of a role without the right to read jobs is its own.
+`enqueue` returns is what `get_result` returns. The exception is a role that may not read jobs: its result has the time
+of the caller's clock.
 
 Elsewhere: options (declaration.py); results (results.py); what workers do (running.py); the database (database.py).
 """
@@ -64,7 +65,7 @@ class Backend(BaseTaskBackend):
             raise InvalidTask(f"{task.module_path}: {error.field}: {error.reason}") from None
 
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
-        """Add a job for *task*, in the transaction that the connection to the queue's database is in.
+        """Add a job for *task*, in the current transaction on the queue's database.
 
         If another job holds its unique key, the result is that of the other job.
         """
@@ -89,7 +90,7 @@ class Backend(BaseTaskBackend):
         """Read the result of a task, in the state that the caller's transaction sees.
 
         Raises:
-            TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it is not of a task.
+            TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it belongs to no task.
         """
         text = str(result_id)
         if not (text.isascii() and text.isdecimal() and 0 < int(text) < _MOST):

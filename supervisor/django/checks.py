@@ -8,7 +8,7 @@
     supervisor.W002   a setting SUPERVISOR_... does not exist
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
-Always true: only the last one asks the database.
+Always true: only W001 queries the database.
 """
 
 from __future__ import annotations

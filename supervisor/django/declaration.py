@@ -3,7 +3,7 @@
 The names are those of `@handler` and of an enqueue. Queue, priority and time have Django's own names: queue_name,
 priority, run_after.
 
-    OPTIONS of the backend  <  @task(...)  <  task.using(...)        what stands further right counts
+    OPTIONS of the backend  <  @task(...)  <  task.using(...)        each overrides those to its left
 
 `task` is Django's own decorator, with types for these options. It is the same one for all releases of Django.
 
@@ -84,7 +84,7 @@ class UsingOptions(TypedDict, total=False):
 
 
 class TaskOptions(UsingOptions, total=False):
-    """The options of `@task`. The further ones tell workers how to run it: `help(supervisor.handler)`."""
+    """The options of `@task`. Those added here say how workers run the task: `help(supervisor.handler)`."""
 
     kill_after: Seconds
     backoff: Backoff | BackoffFunction
@@ -203,5 +203,5 @@ def check_names(options: Mapping[str, Any], known: frozenset[str], where: str) -
 def options_of(task: interface.Task[..., Any]) -> dict[str, Any]:
     """The options of *task*, with those of its backend and the defaults."""
     backend = task.get_backend()
-    of_all = backend.options if issubclass(backend.task_class, Task) else {}  # the options of others mean other things
+    of_all = backend.options if issubclass(backend.task_class, Task) else {}  # other backends have other options
     return {**DEFAULTS, **of_all, **getattr(task, "options", {})}

@@ -24,7 +24,7 @@ def table(name: str) -> str:
 
 
 class ReadOnly(SupervisorError):
-    """A model of the queue was to be saved or deleted."""
+    """Raised on an attempt to save or delete a model of the queue."""
 
     def __str__(self) -> str:
         return (

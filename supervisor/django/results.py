@@ -44,7 +44,7 @@ _CLASS: Final = re.compile(r"^  class: (\S+)$", re.MULTILINE)
 
 
 def task_of(kind: str) -> Task[..., Any] | None:
-    """The task whose jobs have this *kind*. None if there is none: the job is not of a task, or its code is gone."""
+    """The task whose jobs have this *kind*. None if there is none: the job belongs to no task, or its code is gone."""
     try:
         found = import_string(kind)
     except ImportError:
@@ -102,7 +102,7 @@ def new_result(
     enqueued_at: datetime | None = None,
     attempts: int = 0,
 ) -> TaskResult[..., Any]:
-    """The result of *task* from what the caller knows: it waits, or begins its last attempt now."""
+    """The result of *task* without a query. The task is queued, or its latest attempt begins now."""
     now = timezone.now()
     started_at = now if attempts else None
     return TaskResult(
@@ -137,7 +137,7 @@ def of_project(when: datetime) -> datetime:
 
 
 def _last_end(job: Mapping[str, Any]) -> str | None:
-    """When the last attempt ended. Of a short one that failed, the database does not know the start."""
+    """When the last attempt ended. The database does not keep the start of a short attempt that failed."""
     kept = job["errors"] if isinstance(job["errors"], list) else []
     return next((entry["at"] for entry in reversed(kept) if entry.get("event") in _FAILURES), None)
 
@@ -168,7 +168,7 @@ def as_error(text: str) -> TaskError:
 
 
 def _path(name: str, head: str) -> str:
-    """Where the class of an error is. What is no exception, such as the death of a worker, counts as RuntimeError."""
+    """The import path of an error's class. A failure without an exception, such as a crash, is a RuntimeError."""
     written = _CLASS.search(head)
     if written:
         return written[1]

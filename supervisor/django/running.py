@@ -3,7 +3,7 @@
     payload {"args": [7], "kwargs": {"lang": "en"}} --> the task's function --> its result, in Django's JSON
 
 Always true: Django's signals task_started and task_finished are sent in the worker. task_finished comes once, with the
-attempt that decides.
+final attempt.
 
 Elsewhere: finding the tasks (discovery.py); reading the result (results.py).
 """
@@ -94,7 +94,7 @@ def _begun(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, An
 
 
 def _plain(job: Job, value: Any) -> Any:
-    """What a task has returned, in Django's JSON. Another attempt would not help if it has none."""
+    """What a task has returned, in Django's JSON. Another attempt would not help if it has no JSON form."""
     try:
         return interface.normalize_json(value)
     except (TypeError, ValueError) as error:

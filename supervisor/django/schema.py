@@ -6,10 +6,10 @@
     migrate supervisor zero -> no schema; refused while the queue still has jobs
 
 Django's migrations have no entry for each version of the schema, because a release may change only functions. So each
-`migrate` compares the two and upgrades; this also holds for databases of tests.
+`migrate` compares the schema with this release and upgrades it, in test databases too.
 
 Always true: the schema changes in a transaction of its own, on a connection of its own. A schema of a newer release is
-left as it is, so the release before can be deployed again with its `migrate`.
+left as it is, so the previous release can be deployed again with its `migrate`.
 
 Elsewhere: the schema's own migrations (db/schema/migrate.py).
 """
@@ -108,7 +108,7 @@ class InstallSchema(Operation):
         """Create the schema, or upgrade one that `supervisor migrate` has created."""
         alias = schema_editor.connection.alias
         if belongs(alias) and not schema_editor.collect_sql:
-            with suppress(SchemaTooNew):  # it is there, and after_migrate tells its version
+            with suppress(SchemaTooNew):  # it exists, and after_migrate reports its version
                 install(alias)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:

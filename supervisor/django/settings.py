@@ -1,4 +1,4 @@
-"""Lets the settings of the service stand in settings.py: SUPERVISOR_PROCESSES = 4.
+"""Reads settings of the service from the project's settings.py: SUPERVISOR_PROCESSES = 4.
 
 Each becomes the default of the environment variable with its name, because the service and its workers read these
 variables. A variable that is set wins.
@@ -17,7 +17,7 @@ PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which we
 
 
 def given() -> dict[str, str]:
-    """The settings of the service that stand in settings.py, as texts."""
+    """The settings of the service that settings.py defines, as texts."""
     names = [name for name in dir(settings) if name.startswith(PREFIX)]
     return {name: _text(value) for name in names if (value := getattr(settings, name)) is not None}
 

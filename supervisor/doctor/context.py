@@ -18,7 +18,7 @@ CGROUP: Final = Path("/sys/fs/cgroup")
 
 @dataclass(frozen=True, slots=True)
 class Thresholds:
-    """The thresholds from which on the checks report something. Times are in seconds, shares between 0 and 1.
+    """The thresholds at which the checks report something. Times are in seconds, shares between 0 and 1.
 
     Attributes:
         patience_s: Timeout of one statement.

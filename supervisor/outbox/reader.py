@@ -115,7 +115,7 @@ class Reader:
         if swept:
             self._sweep_cost = time.monotonic() - began
         late = [row for row in rows if row.late]
-        # If the answer has not all late rows, the next look asks for the same transactions again.
+        # If the answer lacks some late rows, the next look asks for the same transactions again.
         whole = len(late) < _MOST_LATE
         self._late_left = frozenset() if whole or since is None else since.open
         self._seen = (

@@ -5,7 +5,7 @@
                         ^                |  refused: tried again, and parked after too many attempts
                         '----------------'  broker down: sent again, and no attempt is counted
 
-Each step has a module: which parts this relay leads (leadership.py), reading (reader.py), order (backlog.py), sending
+Each stage has a module: which parts this relay leads (leadership.py), reading (reader.py), order (backlog.py), sending
 (sender.py), storing the broker's answers (writer.py). This module connects them and runs the main loop (`_main_loop`),
 which reads the outbox and sends the events. It reads again after a notification, while there are more rows, or after a
 pause. The pause is short while the outbox is busy. When the outbox is quiet, the relay asks publishers to notify it.
@@ -325,7 +325,7 @@ class Relay:
         self.lead.renew_soon()  # so that the relay's row shows the outage
 
     def _throttle_changed(self) -> None:
-        """Handle the begin or end of a pause of notifications; after it, the next look decides if they are wanted."""
+        """Handle the start or end of a pause of notifications; after it, the next look decides if they are wanted."""
         if self._notify_throttle.paused:
             self._set_waiting(False)
         self._look_soon()

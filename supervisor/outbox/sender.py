@@ -123,7 +123,7 @@ class Sender:
         while self._in_flight:
             await asyncio.wait([task for task, _ in self._in_flight.values()], return_when=asyncio.FIRST_COMPLETED)
             for event in [event for event, (task, _) in self._in_flight.items() if task.done()]:
-                self._ended(event)  # its task may have been cancelled before the first step
+                self._ended(event)  # its task may have been cancelled before it began
 
     async def _send(self, event: Event) -> None:
         began = time.monotonic()

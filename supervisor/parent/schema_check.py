@@ -1,4 +1,4 @@
-"""The first step of a service: wait for its database, and check that the schema fits.
+"""What a service does first: wait for its database, and check that the schema fits.
 
 Elsewhere: which schema fits (db/schema/migrate.py).
 """

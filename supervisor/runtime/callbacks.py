@@ -1,7 +1,7 @@
-"""What is called when something happens: one object tells, any number may want to know.
+"""A list of functions that an object calls when something happens.
 
     on_ready: Callbacks[[Worker]] = Callbacks()
-    on_ready.add(greet)        whoever wants to know, made later than the one that tells
+    on_ready.add(greet)        a listener, which may be created after the list's owner
     on_ready(worker)           calls greet(worker)
 
 Always true: they are called in the order in which they were added, at once, in the caller's task.
@@ -20,7 +20,7 @@ class Callbacks(Generic[P]):
         self._calls: list[Callable[P, object]] = []
 
     def add(self, call: Callable[P, object]) -> None:
-        """Call *call* too, after those that are there."""
+        """Call *call* too, after those that were added before."""
         self._calls.append(call)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> None:

@@ -15,7 +15,7 @@ PROBLEMS: Final = 4
 UNAVAILABLE: Final = 69
 """The database is unreachable, and the command does not wait for it."""
 SOFTWARE: Final = 70
-"""Workers died faster than the restart budget allows."""
+"""No worker could start, or the program's own code failed."""
 CUT: Final = 75
 """The service stopped, but it interrupted running jobs at the drain deadline; they are queued again."""
 CONFIG: Final = 78

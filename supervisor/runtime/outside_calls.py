@@ -19,14 +19,14 @@ from typing import Any, Final
 from supervisor.errors import SupervisorError
 
 outside_calls: Final[list[str]] = []
-#: How libraries word what the kernel answers. Those in C do not tell the audit hook.
+#: How libraries report the kernel's refusal. Libraries in C do not trigger the audit hook.
 _REFUSAL_TEXTS: Final = re.compile(
     rf"{os.strerror(errno.ENETUNREACH)}|name resolution|name or service not known|connection is bad"
     "|(fail(ed|ure)|unable|could ?n[o']t) (to )?connect",
     re.IGNORECASE,
 )
 
-#: Of each kind of processor: its number for the filter, and those of socket and connect.
+#: For each architecture: its number in the filter, and the numbers of the system calls socket and connect.
 _CALLS: Final = {"x86_64": (0xC000003E, 41, 42), "aarch64": (0xC00000B7, 198, 203)}
 _IO_URING_SETUP: Final = 425  # it can open connections too
 _FAMILIES: Final = (2, 10)  # IPv4, IPv6
@@ -68,10 +68,10 @@ def speaks_of_refusal(error: str) -> bool:
 
 
 def _rules(machine: int, socket: int, connect: int) -> bytes:
-    """The filter: a list of (operation, steps if true, steps if false, value)."""
+    """The filter: a list of (operation, jump if true, jump if false, value)."""
     refuse_after = [(_IS, connect), (_IS, _IO_URING_SETUP), (_FROM, _FOREIGN_CALLS)]
     rules = [(_LOAD, 0, 0, 4), (_IS, 1, 0, machine), (_RETURN, 0, 0, _REFUSED), (_LOAD, 0, 0, 0)]
-    # After these: is it `socket`? its family, two comparisons, allowed, refused.
+    # The rules that follow these: test for `socket`, load its family, two comparisons, allow, refuse.
     rules += [(what, len(refuse_after) - n + 4, 0, value) for n, (what, value) in enumerate(refuse_after)]
     rules += [(_IS, 0, 3, socket), (_LOAD, 0, 0, 16), (_IS, 2, 0, _FAMILIES[0]), (_IS, 1, 0, _FAMILIES[1])]
     rules += [(_RETURN, 0, 0, _ALLOWED), (_RETURN, 0, 0, _REFUSED)]

@@ -4,7 +4,7 @@ People write an address by hand, as a URL or in key=value form, so it may be mal
 the malformed part, which can be a part of the password. So every address passes `parse` first, whose errors quote
 nothing. Every text that leaves the process passes `mask`.
 
-    setting --parse--> Address.text --> the driver
+    setting --parse--> CheckedAddress.text --> the driver
     file --follow--> Source.read --> the driver, for each new connection
     any text --mask--> logs, health page, command line
 

@@ -1,9 +1,10 @@
-"""Runs of one job in a test whose processes can die.
+"""Runs one job in a test, and simulates the death of its process.
 
     handler --stores a step, commits, ends--> Process.at(point) --the planned one?--> Died --> the job runs again
 
-Always true: a dead process stores nothing more, whatever its handler catches. Died is no Exception, so it passes
-through `except Exception`. One thing differs from a real death: code in `finally`, and at the end of `with`, runs.
+Always true: a dead process stores nothing more, whatever its handler catches. Died is not a subclass of Exception, so
+it passes through `except Exception`. One thing differs from a real death: code in `finally`, and at the end of `with`,
+runs.
 
 Elsewhere: what is compared after a death (survives.py).
 """

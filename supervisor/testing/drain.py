@@ -81,7 +81,7 @@ class Call:
         return await value if inspect.isawaitable(value) else value
 
 
-#: What is to be done next: steps on the connection, or work between them. The answer is its result.
+#: Yields what to do next: an operation on the connection, or work between operations. It is sent the result.
 Actions: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
 
 

@@ -185,7 +185,7 @@ class Performance:
         left = run.deadline - time.monotonic()
         timer = None if left == math.inf else loop.call_later(left, run.stop, "timeout")
         if self._cancel:
-            loop.call_soon(run.stop, "cancel")  # after the first step
+            loop.call_soon(run.stop, "cancel")  # after the task has begun
         try:
             await asyncio.wait({task})
         finally:

@@ -116,7 +116,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             try:
                 with undone():
                     found = carry_out(adapter, _Rehearsals(used, adapter, schema).rehearse(job_id, may_call=may_call))
-            except Exception as error:  # of a statement here, such as a unique key that is taken
+            except Exception as error:  # from our own statements: a unique key may be taken
                 if adapter.driver.closed:
                     raise
                 found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}

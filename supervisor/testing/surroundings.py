@@ -59,10 +59,10 @@ def _unreported(run: Run, share: float, note: str | None) -> None:
 
 
 class OneRun:
-    """The steps of a run without a database. `Operation` itself remembers them; there is no later run.
+    """The steps of a run without a database. `WorkerSteps` itself remembers them; there is no later run.
 
     Attributes:
-        due_in_s: When the job goes on that waits; None if that is unknown.
+        due_in_s: Seconds until the waiting job goes on; None if that is unknown.
     """
 
     def __init__(self) -> None:
@@ -110,8 +110,8 @@ class OneRun:
 class OnConnection:
     """Steps and transactions of handlers on the connection of a drain. Make it in the event loop of the drain, if any.
 
-    Always true: one task uses the connection at a time. Others wait for the end of a transaction, so it undoes only
-    what is its own.
+    Always true: one task uses the connection at a time. Others wait for the end of a transaction, so a rollback undoes
+    only the writes of its own task.
     """
 
     def __init__(self, adapter: Adapter, conn: Any, schema: str, session: int) -> None:
@@ -187,7 +187,7 @@ class OnConnection:
     # ---- the connection
 
     async def _kept(self, operation: Operation[T]) -> T:
-        """Run *operation*. What was written up to their end stays, also if the handler fails later."""
+        """Run *operation*. What was written up to its end stays, also if the handler fails later."""
 
         def kept() -> Operation[T]:
             answer = yield from operation

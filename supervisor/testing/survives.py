@@ -116,7 +116,7 @@ class _End:
     error: str | None
 
     def differences(self, other: _End) -> list[str]:
-        """A line for each field that is different, but the error."""
+        """A line for each field that differs, except the error."""
         return [
             f"  {one.name}: {getattr(self, one.name)!r}, without the death: {getattr(other, one.name)!r}"
             for one in fields(self)

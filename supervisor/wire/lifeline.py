@@ -105,7 +105,7 @@ class Lifeline:
             os.close(self._gone.pop(parent))
 
     def remove(self) -> None:
-        """Remove this supervisor's own file: it stops in order."""
+        """Remove this supervisor's own file, at a clean stop."""
         for held in self._gone.values():
             os.close(held)
         self._gone.clear()

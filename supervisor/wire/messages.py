@@ -1,6 +1,6 @@
 """The messages between parent and worker.
 
-    parent -> worker   Lanes, Foreign, Needs, Slots, Wake, Isolate, HandBack, CancelJob, Drain, Stop
+    parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Drain, Stop
     worker -> parent   Starting, Ready, Hungry, More, Isolated, Drained, BootFailed
 
 Every message must still be right if it arrives late. A later message replaces a
@@ -95,7 +95,7 @@ class Foreign:
 
 @dataclass(frozen=True, slots=True)
 class NeedStates:
-    """What jobs lack or have lacked lately, each with the time when it was closed; None if jobs may run."""
+    """The needs that jobs have lacked lately, each with the time when it was closed; None if jobs may run."""
 
     known: dict[str, int | None]
     t: Literal["needs"] = "needs"

@@ -34,9 +34,9 @@ Python has no memory fences. On x86, stores become visible in order. On other pr
 a *living* worker out of order. So `read` accepts an entry only if two copies, made one after the other, are equal. All
 stores of a dead worker are visible.
 
-Withdrawing a run needs no lock. The parent writes its mark, waits for longer than a store needs to become visible, and
-reads the entry again. The worker writes "started", and then reads the mark. So at least one of them sees what the other
-wrote, and a run that was given back never starts.
+Withdrawing a run needs no lock. The parent writes the withdrawal, waits for longer than a store needs to become
+visible, and reads the entry again. The worker writes "started", and then looks for a withdrawal. So at least one of
+them sees what the other wrote, and a run that was given back never starts.
 
 Always true: any bytes decode to some entry, perhaps a meaningless one, and never raise an exception.
 
@@ -68,7 +68,7 @@ PROGRESSED: Final = 2
 FLAGS_AT: Final = 66
 NAMED: Final = 20  # the most job ids in one log line
 
-# An entry has no room for what a job lacks. If the worker dies before that is stored, the job just goes back.
+# An entry has no room for the name of a need. If the worker dies before that is stored, the job just goes back.
 EVENT_INDEX: Final = {event: index for index, event in enumerate(EVENTS)} | {
     "unavailable": EVENTS.index("interrupted"),
     "held": EVENTS.index("released"),

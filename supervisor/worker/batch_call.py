@@ -39,7 +39,7 @@ class _Part:
         self._layers = Layers(calls.hooks, self.job, thread)
 
     async def enter(self, signature: BatchSignature) -> bool:
-        """Prepare the job; False if it has ended by that."""
+        """Prepare the job; False if that has ended it."""
         try:
             self.item = signature.item(self._run.job.payload)
         except Exception as unfit:

@@ -79,7 +79,7 @@ class Capacity:
         return max(usual, min(self._prefetch_short, int(self.slots * _SHORT_FOR_S / short_s)))
 
     def limited_room(self, used: int, waiting: int) -> int:
-        """How many jobs to claim now from queues with a limit, of whose jobs *waiting* wait.
+        """How many jobs to claim now from queues with a limit. *waiting* such jobs wait here already.
 
         Such a job has a permit of its queue from the moment of its claim, and other jobs may wait for that permit. So
         it starts before everything else in the backlog. A worker claims no more of them than it has free slots now, or
@@ -126,5 +126,5 @@ class Capacity:
         return max(2 * self._prefetch, in_time)
 
     def tick(self) -> None:
-        """Begin the time by which the length of jobs is judged."""
+        """Begin a new period of measuring how long jobs run."""
         self._least_mean_s, self._ticked_at = self._mean_s, time.monotonic()

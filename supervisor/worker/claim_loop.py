@@ -377,7 +377,7 @@ class ClaimLoop:
         return limit > 0 and self.executor is not None and self.executor.free_slots() > 0 and not self._limited
 
     async def _claim_one(self, job_id: int) -> bool:
-        """Claim the job that a wake-up has named, without reading its lane; False if it cannot be had in this way."""
+        """Claim the job that a wake-up has named, without reading its lane; False if it cannot be claimed by id."""
         sent = time.monotonic()
         try:
             found = await self._link.call(

@@ -13,7 +13,7 @@ Always true:
   was blocked.
 * A suspect runs alone.
 * The jobs of one call of a batch handler take one slot. Each has its own run.
-* A job that had to start before its claim is ended without a run. So is a job that needs what is away (needs.py).
+* A job that was claimed too late to start ends without a run. So does a job whose need is closed (needs.py).
 * Whatever a handler raises, SystemExit included, is the outcome of its job.
 * Each start and each end is on the scoreboard before anything else happens.
 * If there is no thread or no memory for a job, the job is released without a charge, and no job starts for a moment.
@@ -323,7 +323,7 @@ class Executor:
         Other workers may have room for these jobs.
         """
         if run.task is not None:
-            run.task.cancel()  # it has not run its first step
+            run.task.cancel()  # it has not begun
         together = run.together or [run]
         for one in together:
             self._leave_slot(one)
@@ -441,7 +441,7 @@ class Executor:
             task.remove_done_callback(self._task_cut)  # which saves the loop a callback for each job
 
     def _task_cut(self, task: asyncio.Task[None]) -> None:
-        """Finish the run of a task that was cancelled before its first step, or that had no memory for its last."""
+        """Finish the run of a task that was cancelled before it began, or that had no memory to record its end."""
         failed = not task.cancelled() and task.exception() is not None
         for run in [run for run in self.running.values() if run.task is task]:
             self._call_ended(run, failed)

@@ -205,7 +205,7 @@ class RunningHooks:
 
 @dataclass(frozen=True, slots=True)
 class HandlerThread:
-    """The thread of a plain handler. What is async in it runs on the event loop, and the thread waits.
+    """The thread of a plain handler. Its async code runs on the event loop, and the thread waits.
 
     Attributes:
         loop: The event loop.
@@ -217,7 +217,7 @@ class HandlerThread:
 
 
 def in_thread(work: Coroutine[Any, Any, T]) -> T:
-    """Run *work* to its end in the thread of a plain handler. There nothing in it waits for an event loop."""
+    """Run *work* to its end in the thread of a plain handler. *work* must not wait for an event loop."""
     try:
         work.send(None)
     except StopIteration as end:

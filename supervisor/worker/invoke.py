@@ -156,7 +156,7 @@ class Invoker:
         return result.result()
 
     def never_called(self, run: Run) -> None:
-        """End *run*, whose task was cancelled before its first step: `call_async` never ran."""
+        """End *run*, whose task was cancelled before it began: `call_async` never ran."""
         self.ended(run, judge(run, asyncio.CancelledError()))
 
     # ---- the parts of a call
@@ -207,7 +207,7 @@ def _is_wait(error: BaseException) -> bool:
 
 
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
-    """What an application is told of a run that raised *error*. None if the attempt has not failed."""
+    """What the error hooks get for a run that raised *error*. None if the attempt has not failed."""
     if outcome.event not in ("failed", "dead") or outcome.reason == "retry" or run.finished:
         return None
     if run.stop_reason == "timeout":

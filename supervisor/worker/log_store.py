@@ -2,9 +2,9 @@
 
     a line --keep, any thread--> excerpt of its run --tick--> notes that wait --> one statement for many runs
 
-Always true: no job waits for this or fails of it. It has a connection of its own, which is open only while jobs log. A
-job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The oldest
-logs beyond that are dropped, and the service's log says how many.
+Always true: no job waits for this or fails because of it. It has a connection of its own, which is open only while jobs
+log. A job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The
+oldest logs beyond that are dropped, and the service's log says how many.
 
 Elsewhere: which lines are kept (model/log_lines.py); the statement (functions/056_logs.sql).
 """

@@ -44,7 +44,7 @@ class KnownNeeds:
         self._repeats = LogThrottle()
 
     def learn(self, known: Mapping[str, int | None]) -> None:
-        """Take over what the parent has heard."""
+        """Use the states of needs that the parent has sent."""
         self.known = known
 
     def closed_for(self, job: ClaimedJob, handler: Handler[...]) -> str | None:
@@ -57,7 +57,7 @@ class KnownNeeds:
         return None
 
     def ended(self, run: Run) -> None:
-        """Note the end of *run*. A success says that what it needed works."""
+        """Note the end of *run*. A success shows that its needs work."""
         if run.outcome is None or run.outcome.event != "done" or run.handler is None:
             return
         for name in (*run.handler.needs.of(run.job.payload), *_admitted(run.job)):
@@ -65,7 +65,7 @@ class KnownNeeds:
                 self._works[name] = max(run.started, self._works.get(name, 0.0))
 
     def tick(self) -> None:
-        """Report what works. Call it a few times a second."""
+        """Report the needs that work. Call it a few times a second."""
         if self._works and self._sending is None and time.monotonic() >= self._not_before:
             self._sending = asyncio.get_running_loop().create_task(self._send())
             self._sending.add_done_callback(self._sent)

@@ -106,7 +106,7 @@ class ResultWriter:
 
     @property
     def has_spent(self) -> bool:
-        """Whether runs wait that say what they have cost."""
+        """Whether runs wait whose reported cost is not stored yet."""
         return bool(self._spent)
 
     @property
@@ -116,7 +116,7 @@ class ResultWriter:
 
     @property
     def has_other(self) -> bool:
-        """Whether anything else than successes without a result waits."""
+        """Whether anything other than successes without a result waits."""
         return bool(self._other or self._with_result or self._spent)
 
     def all(self) -> list[Run]:
@@ -186,7 +186,7 @@ class ResultWriter:
     # ---- what runs have cost, for the rates of their keys
 
     async def note_spent(self) -> None:
-        """Store what runs have cost that say so. Their ends are stored afterwards.
+        """Store the costs that runs have reported. Their ends are stored afterwards.
 
         Raises:
             DatabaseUnavailable: It is not stored, or unknown whether it is. A second time does no harm.

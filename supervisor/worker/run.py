@@ -88,7 +88,7 @@ class Run:
         self.result: str | None = None
         """The result that its handler returned or set, as JSON; it is stored with the end of the job."""
         self.spent: int | None = None
-        """What it has cost of the rate of its key, if its handler has said so."""
+        """How much of its key's rate limit it has used, if its handler has reported that."""
         self.leaves: Outcome | None = None
         """How the run ends, whatever its handler does, because the job has begun to wait in a step."""
         self.stop_reason: str | None = None

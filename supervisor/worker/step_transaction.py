@@ -94,7 +94,7 @@ class WorkerStepTransaction(HandlerTransaction):
                 self._transactions.step_ended(self._run, "transaction", "failed")
 
     def _known(self, stored: StoredStep | None) -> bool:
-        """Take what is stored; whether an earlier run has committed the step."""
+        """Use the stored step. Return whether an earlier run has committed the step."""
         self._began = time.monotonic()
         if stored is not None and stored.state == "done":
             self._earlier = True

@@ -37,7 +37,7 @@ _LATEST_S: Final = 2**37
 
 @dataclass(slots=True)
 class Place:
-    """How far a command is: in which of its searches, and after which id. It was asked for `at` seconds since 1970."""
+    """A command's progress: its current search and the last id. `at` is when it was asked for (epoch seconds)."""
 
     upto: int
     at: int

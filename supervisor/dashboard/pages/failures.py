@@ -1,4 +1,4 @@
-"""The page Failures: what dead and retried jobs have failed of, each failure once, with a button for all its jobs.
+"""The page Failures: why dead and retried jobs failed, each failure once, with a button for all its jobs.
 
 Parameters of the address: q (text in the error, its place or the kind), range (ranges.py).
 """

@@ -1,4 +1,4 @@
-"""Installs the schema of the job queue. Later changes of the schema follow each `migrate` (installation.py)."""
+"""Installs the schema of the job queue. Later changes of the schema follow each `migrate` (schema.py)."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ def _as_it_is(model: type[models.Model]) -> migrations.CreateModel:
 
 
 class Migration(migrations.Migration):
-    """The only one: tables are installed and upgraded by the queue's own migrations."""
+    """The only migration: tables are installed and upgraded by the queue's own migrations."""
 
     initial = True
     atomic = False  # the schema is installed on a connection of its own

@@ -1,5 +1,4 @@
-"""Stops running jobs that an operator has cancelled. If the operator uses force, a job that does not stop costs its
-worker.
+"""Stops running jobs that an operator has cancelled. With force, it kills the worker of a job that does not stop.
 
     notification -------------------------.
     LISTEN is active again, or polling:   +--> tell the worker --force, and the handler still runs at kill_at--> kill it

@@ -182,7 +182,7 @@ class Dispatch:
             self._let_claim(worker)
 
     def learn_needs(self, needs: Mapping[str, int | None]) -> None:
-        """Tell the workers what jobs lack, if that has changed."""
+        """Tell the workers which needs are away, if that has changed."""
         if needs != self._needs:
             self._needs = dict(needs)
             for worker in self._workers.fleet.living():

@@ -2,8 +2,8 @@
 
 A supervisor wants notifications if some worker was idle within the last half minute or so, and if they do not arrive
 too fast (supervisor/runtime/notify_throttle.py). If no supervisor wants any, enqueueing sends none at all. A job that
-was committed just before the row said so sent none either, so the poller looks at the queue right after the row is
-written.
+was committed just before the row asked for notifications sent none either, so the poller looks at the queue right after
+the row is written.
 
 Always true: recovery never reads this row. People and enqueueing do.
 

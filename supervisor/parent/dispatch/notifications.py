@@ -86,7 +86,7 @@ class Notifications:
         if "look" in message:
             self.on_look(float(message["look"]))
         elif "schedules" in message:
-            pass  # any notification ends the rest of the part that fires them
+            pass  # every notification already wakes CronRunner from its idle wait
         elif "kinds" in message:
             self._kinds.ask()
         elif "slots" in message:

@@ -60,7 +60,7 @@ class Gatekeeper:
         self._clock = clock
         self._idle = idle
         self.on_needs: Callbacks[[Mapping[str, int | None]]] = Callbacks()
-        """Called after each look with what jobs lack: each need with the time when it was closed, None if it is not."""
+        """Called after each look with the needs that jobs lack, each with when it was closed; None if it is open."""
         self._now = asyncio.Event()
         self._since = 0.0
         self._next_full = 0.0
@@ -69,8 +69,7 @@ class Gatekeeper:
         self._at_rest_s = 0.0
 
     def heard(self, at: float) -> None:
-        """Note that there is a note of the time *at* (the database's clock). Its transaction may have been open for
-        long."""
+        """Learn of a note with the time *at* (the database's clock). Its transaction may have been open for long."""
         self._since = min(self._since, at)
         self._now.set()
 

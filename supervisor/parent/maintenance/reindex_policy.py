@@ -60,8 +60,8 @@ def next_wait(before: Past | None, outcome: str) -> float:
         before: Its last rebuild, if there was one.
         outcome: How this one ended: done, vain (it came out about as large) or failed.
 
-    After a second failure in a row the wait is twice the last one. After a success it is, if the index was due again
-    before twice its last wait had passed.
+    After a second failure in a row the wait is twice the last one. It also doubles after a success if the index was due
+    again before twice its last wait had passed.
     """
     first, longest = _FIRST_WAIT_S[outcome], _LONGEST_WAIT_S[outcome]
     if before is None:

@@ -1,7 +1,7 @@
 """What the leading supervisor does in one turn: it drops leftovers of earlier rebuilds, and rebuilds one index.
 
     allowed (server, role) --> nothing hinders it --> note the start --> rebuild, watch for waiters --> note the end
-      '--> Refused               '--> Hindered                             '--> GaveWay
+      '--> RebuildRefused        '--> Hindered                             '--> GaveWay
 
 Always true: no rebuild starts if it would have to wait, as far as that is visible. Notes are written over another
 connection than the rebuild, because that one may be gone by then.
@@ -90,7 +90,7 @@ class ReindexTurn:
         """Rebuild *index*, whose last rebuild was *before*.
 
         Raises:
-            Refused, Hindered: the rebuild was not started.
+            RebuildRefused, Hindered: the rebuild was not started.
             GaveWay, DatabaseUnavailable, DatabaseError: the rebuild failed and may have left something behind.
         """
         await self._begin(index, drops=False)
@@ -117,7 +117,7 @@ class ReindexTurn:
         )
 
     async def _begin(self, index: IndexFigures, *, drops: bool) -> None:
-        """Check that the work is allowed, and wait until nothing hinders it. Raises Refused or Hindered."""
+        """Check that the work is allowed, and wait until nothing hinders it. Raises RebuildRefused or Hindered."""
         found = await reindex_sql.rights(self.conn, self._schema, index.table)
         if found is not None and (why := problem(found, index, self._schema, drops=drops)) is not None:
             raise RebuildRefused(*why, index.table)

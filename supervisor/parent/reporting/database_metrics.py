@@ -145,7 +145,7 @@ def of_gates(gates: Gates | None) -> Values:
 
 
 def of_needs(needs: Iterable[Need]) -> Values:
-    """Return the gauges of what jobs lack."""
+    """Return the gauges of needs."""
     away = sorted((one for one in needs if one.away), key=lambda one: -one.age_s)[:_MOST_NEEDS]
     return {
         "need_closed_seconds": {(one.name,): one.age_s for one in away},
@@ -154,7 +154,7 @@ def of_needs(needs: Iterable[Need]) -> Values:
 
 
 def of_failures(failures: Iterable[Failure], now: datetime) -> Values:
-    """Return the gauges of what dead and retried jobs have failed of."""
+    """Return the gauges of the failures of dead and retried jobs."""
     jobs: dict[tuple[str, ...], float] = {}
     seen: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
     for one in failures:

@@ -4,6 +4,8 @@
                                                      |-- put its jobs back  (crash_recovery.py)
                                                      '-- restart            (by the rules in worker_states.py)
 
+Here a slot is the numbered position of a worker in the service, not room for a job in a worker.
+
 Always true: a slot has at most one living worker. A death never waits for the database: the next worker is forked at
 once, while the recovery is retried until the database has answered.
 

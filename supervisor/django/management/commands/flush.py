@@ -1,6 +1,6 @@
 """`manage.py flush` removes all data, so it also deletes the jobs. Each TransactionTestCase ends with it.
 
-Django's own command does not know the tables of the queue. This one runs it, and tells `after_migrate`.
+Django's own command does not know the tables of the queue. This one runs it, and lets `after_migrate` empty them.
 """
 
 from typing import Any
