@@ -16,7 +16,7 @@ Each function accepts any connection that `enqueue` takes. With an async connect
 command is part of the caller's transaction. It takes effect when that commits, and all supervisors know of it within a
 second.
 
-Always true: if a command passes `check_order`, the database can refuse it only because the entry does not exist. The
+Always true: if a command passes `check_command`, the database can refuse it only because the entry does not exist. The
 next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
 
 Elsewhere: the page for users (docs/cron.md); ticks (model/cron.py); the statements (db/queries/schedules.py,
@@ -66,7 +66,7 @@ MAX_NAME_BYTES: Final = 300
 MAX_PAYLOAD_BYTES: Final = 16 * 1024
 
 
-def check_order(
+def check_command(
     name: str, *, by: str | None = None, cron: str | None = None, tz: str | None = None, missed: int | None = None
 ) -> None:
     """Raise InvalidSchedule for a bad name or setting. The error names the field."""
@@ -208,7 +208,7 @@ def add_schedule(
     most = check_missed(missed)
     cron, tz = read_line(cron, tz)
     zone = tz or "UTC"
-    check_order(name, cron=cron, tz=zone)
+    check_command(name, cron=cron, tz=zone)
     # The handler decides the options that are not set here, so a later release can change them.
     named = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
@@ -236,7 +236,7 @@ def remove_schedule(
 
     Errors are those of `pause_schedule`. An entry that a handler declares cannot be removed; pause it.
     """
-    check_order(name)
+    check_command(name)
     return _send(conn, schema, _first, "remove_schedule", name=name)
 
 
@@ -282,7 +282,7 @@ def pause_schedule(
             is no such entry; then the database's error aborted the transaction.
         SchemaMissing: the database is not migrated; its error aborted the transaction.
     """
-    check_order(name, by=by)
+    check_command(name, by=by)
     return _send(conn, schema, _first, "pause_schedule", name=name, by=by)
 
 
@@ -297,7 +297,7 @@ def resume_schedule(
 
     Errors are those of `pause_schedule`.
     """
-    check_order(name)
+    check_command(name)
     return _send(conn, schema, _first, "resume_schedule", name=name)
 
 
@@ -314,7 +314,7 @@ def run_schedule(
 
     Errors are those of `pause_schedule`.
     """
-    check_order(name, by=by)
+    check_command(name, by=by)
     return _send(conn, schema, _added, "run_schedule", name=name, by=by)
 
 
@@ -371,7 +371,7 @@ def set_schedule(
     most = None if missed is None else check_missed(missed)
     if cron is not None:
         cron, tz = read_line(cron, tz)
-    check_order(name, by=by, cron=cron, tz=tz, missed=most)
+    check_command(name, by=by, cron=cron, tz=tz, missed=most)
     return _send(conn, schema, _nothing, "set_schedule", name=name, cron=cron, tz=tz, missed=most, by=by)
 
 
@@ -386,7 +386,7 @@ def unset_schedule(
 
     Errors are those of `pause_schedule`.
     """
-    check_order(name)
+    check_command(name)
     return _send(conn, schema, _first, "unset_schedule", name=name)
 
 

@@ -119,9 +119,9 @@ def remove(
     """Remove an entry that was added. Entries that a handler declares can be paused instead."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.schedules import check_order, remove_schedule
+    from supervisor.schedules import check_command, remove_schedule
 
-    check_order(name)
+    check_command(name)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
         removed = remove_schedule(conn, name, schema=settings.schema_)
@@ -141,10 +141,10 @@ def pause(
     as_json: Json = False,
 ) -> None:
     """Pause an entry: it adds no jobs until it is resumed. Runs during the pause do not count as missed."""
-    from supervisor.schedules import check_order, pause_schedule
+    from supervisor.schedules import check_command, pause_schedule
 
     who = _by(by)
-    check_order(name, by=who)
+    check_command(name, by=who)
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: pause_schedule(conn, name, by=who, schema=where), "paused", "was paused already",
@@ -159,9 +159,9 @@ def resume(
     as_json: Json = False,
 ) -> None:
     """Resume a paused entry. It adds jobs again from its next run on."""
-    from supervisor.schedules import check_order, resume_schedule
+    from supervisor.schedules import check_command, resume_schedule
 
-    check_order(name)
+    check_command(name)
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: resume_schedule(conn, name, schema=where), "resumed", "was not paused",
@@ -179,10 +179,10 @@ def run(
     """Add a job of an entry now, even if the entry is paused. The planned runs stay as they are."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.schedules import check_order, run_schedule
+    from supervisor.schedules import check_command, run_schedule
 
     who = _by(by)
-    check_order(name, by=who)
+    check_command(name, by=who)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
         job, created = run_schedule(conn, name, by=who, schema=settings.schema_)
@@ -218,7 +218,7 @@ def set_(
 ) -> None:
     """Set when an entry runs, in place of what its handler declares. This stays until `unset`, also after a deploy."""
     from supervisor.cli.error_report import wrong_use
-    from supervisor.schedules import check_order, read_missed, set_schedule
+    from supervisor.schedules import check_command, read_missed, set_schedule
 
     if cron is None and tz is None and missed is None:
         raise wrong_use("nothing to set:", "give --cron, --tz or --missed")
@@ -227,7 +227,7 @@ def set_(
     if cron is not None:
         cron, tz = read_line(cron, tz)
     who = _by(by)
-    check_order(name, by=who, cron=cron, tz=tz, missed=most)
+    check_command(name, by=who, cron=cron, tz=tz, missed=most)
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: set_schedule(conn, name, cron=cron, tz=tz, missed=policy, by=who, schema=where),
@@ -243,9 +243,9 @@ def unset(
     as_json: Json = False,
 ) -> None:
     """Let the handler's own settings apply again. A paused entry stays paused."""
-    from supervisor.schedules import check_order, unset_schedule
+    from supervisor.schedules import check_command, unset_schedule
 
-    check_order(name)
+    check_command(name)
     _send(
         name, dry_run, database_url, schema, as_json, lambda conn, where: unset_schedule(conn, name, schema=where),
         "is as its handler says again", "was as its handler says",

@@ -121,7 +121,7 @@ class Done:
         if self.command in QUEUE_COMMANDS:
             queue_texts = {
                 "pause": "The queue is paused: running jobs go on.",
-                "resume": "The queue gives jobs again.",
+                "resume": "The queue is resumed.",
                 "limit": "The limit is set; it holds as soon as a supervisor has counted the running jobs.",
                 "unlimit": "The queue has no limit on running jobs.",
                 "rate": "The rate is set; it holds from now on.",
@@ -141,7 +141,7 @@ class Done:
             parts.append(f"{_jobs(self.done)} {words[self.command]}.")
         if self.asked:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
-            parts.append(f"{_jobs(self.asked)} running and told to stop{limit}.")
+            parts.append(f"{_jobs(self.asked)} running and asked to stop{limit}.")
         if self.taken:
             parts.append(f"{_jobs(self.taken)} left alone: another job has the same unique key; cancel that one first.")
         if self.missing:

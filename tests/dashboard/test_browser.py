@@ -55,7 +55,7 @@ def test_a_running_job_is_watched_and_cancelled(
 
     browser.one("#orders button[value=cancel]").click()
 
-    browser.wait_text("1 job running and told to stop.", "main > .notice")
+    browser.wait_text("1 job running and asked to stop.", "main > .notice")
     browser.wait_text("cancelled", "#job h1 .status")
     browser.open(page.address)
     wait_until(lambda: not browser.all(f"#run-{job_id}"), 10, "the overview no longer shows it")

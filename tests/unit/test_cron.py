@@ -15,7 +15,7 @@ import pytest
 from supervisor import Cron, handler
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
-from supervisor.schedules import check_order, missed_word, read_missed
+from supervisor.schedules import check_command, missed_word, read_missed
 
 handler_module = importlib.import_module("supervisor.model.handler")
 
@@ -361,7 +361,7 @@ def test_two_entries_of_one_name_are_refused() -> None:
 )
 def test_bad_orders_are_refused_with_the_field_named(order: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidSchedule) as caught:
-        check_order(**order)
+        check_command(**order)
     assert caught.value.field == field
 
 
