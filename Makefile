@@ -4,6 +4,8 @@
 .DEFAULT_GOAL := help
 .PHONY: help demo run test check lowest chaos bench docs lock release clean deploy-tools
 export PYTHON
+# The tests start thousands of processes, and each would compile the sources again.
+unexport PYTHONDONTWRITEBYTECODE
 ARGS ?=
 # Test files side by side, each process with servers of its own. They wait as much as they compute: each takes
 # about half a core, so 5 is right for 2 cores. Nothing in a short form judges speed (tests/support/sizes.py).

@@ -22,7 +22,6 @@ from bench.report import Report, Say
 from bench.server import BenchServer
 from bench.service import BenchService
 from bench.stats import percentile, readable
-from supervisor.db.schema.migrate import migrate
 from supervisor.settings import Settings
 
 HELP: Final = "from SIGKILL of a worker to its jobs queued again, and to its replacement claiming"
@@ -53,7 +52,6 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         if found["load_1min"] > 0.25 * found["cores"]:
             say("others are at work on this machine: the figures will be high")
         url = server.create("crash")
-        migrate(url)
         # Workers that die by themselves so often would be restarted with a pause.
         service = BenchService(url, **settings, restart_budget=10_000, retry_base_s=0.05)
         with psycopg.connect(url, autocommit=True) as conn, service:

@@ -20,7 +20,6 @@ from bench import machine
 from bench.report import Say
 from bench.server import BenchServer
 from bench.service import BenchService
-from supervisor.db.schema.migrate import migrate
 
 T = TypeVar("T")
 Conn = psycopg.Connection[Any]
@@ -37,10 +36,8 @@ class Ground:
     @contextmanager
     def database(self, name: str, *, schema: bool = True) -> Iterator[str]:
         """A database inside the block, migrated if *schema*; its URI."""
-        url = self.server.create(name)
+        url = self.server.create(name, schema=schema)
         try:
-            if schema:
-                migrate(url)
             yield url
         finally:
             self.server.drop(name)

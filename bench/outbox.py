@@ -24,7 +24,6 @@ from bench import machine
 from bench.report import Report, Say
 from bench.server import BenchServer
 from bench.stats import readable
-from supervisor.db.schema.migrate import migrate
 from tests.support.brokers import Nats, Rabbit
 
 HELP: Final = "events a second by the relay, against a bare publisher to the same broker"
@@ -56,7 +55,6 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         found = machine.facts(server.home)
         say(machine.written(found))
         url = server.create("outbox")
-        migrate(url)
         for name in wanted:
             broker = _SERVERS[name](Path(place))
             broker.start()

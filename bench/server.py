@@ -23,8 +23,10 @@ import psycopg
 
 from bench import machine
 from supervisor.db.embedded.installation import AsUser, find_programs, server_account
+from supervisor.db.schema.migrate import migrate
 
 VERSION: Final = 18
+_TEMPLATE: Final = "migrated"
 START_DEADLINE_S: Final = 60.0
 SHOWN: Final = (
     "server_version", "fsync", "synchronous_commit", "full_page_writes", "shared_buffers", "max_wal_size",
@@ -55,6 +57,7 @@ class BenchServer:
         self.home = Path(tempfile.mkdtemp(prefix="bench-pg-", dir=directory))
         self.port = _free_port()
         self._process: subprocess.Popen[bytes] | None = None
+        self._has_template = False
 
     def __enter__(self) -> Self:
         try:
@@ -77,9 +80,12 @@ class BenchServer:
             done = conn.execute(statement.encode())
             return done.fetchall() if done.description else []
 
-    def create(self, database: str) -> str:
-        """Make an empty database; its URI."""
-        self.execute(f"create database {database} template template0")
+    def create(self, database: str, *, schema: bool = True) -> str:
+        """Make a database, with the queue's schema or empty. Returns its URI."""
+        if schema and not self._has_template:
+            migrate(self.create(_TEMPLATE, schema=False))
+            self._has_template = True
+        self.execute(f"create database {database} template {_TEMPLATE if schema else 'template0'}")
         return self.conninfo(database)
 
     def drop(self, database: str) -> None:

@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from tests.support import order, proc
+from tests.support import once, order, proc
 from tests.support.database import Database
 from tests.support.roles import Roles
 from tests.support.servers import VERSIONS, Server, Servers, place
@@ -36,6 +36,7 @@ SERVICES = pytest.StashKey[list[Service]]()
 
 def pytest_configure(config: pytest.Config) -> None:
     proc.adopt_orphans()
+    once.directory()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -64,8 +65,15 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> order.WholeS
     return None if config.getoption("file_or_dir") else order.WholeSuite(config, log)
 
 
-def pytest_collection_finish() -> None:
-    gc.freeze()  # what was imported stays: looking through it again and again takes longer than many a test
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from what is imported: one pass takes longer than most tests."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,17 +1,23 @@
 """Every bench runs to its end at a tiny size, and what it says hangs together; how fast anything is, is not judged."""
 
+import contextlib
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
+import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from bench.server import BenchServer
 from bench.suite import BEGIN, END
-from tests.support import warm
+from tests.support import servers, warm
+from tests.support.sizes import FULL
 
 ROOT = Path(__file__).parents[2]
 
@@ -41,6 +47,16 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "sync": ("--jobs 200 --rounds 1 --processes 1 --concurrency 2", {"sync"}),
     "shutdown": ("--rounds 1 --processes 1", {"shutdown"}),
 }
+# Sizes that no option sets.
+SMALL_CONSTANTS = {
+    "bench.care._OLD_ROWS": 500,
+    "bench.job_cost._WARM_JOBS": 100,
+    "bench.lab._WARM": 100,
+    "bench.pinned._BEYOND": 100,
+    "bench.pinned._TIMES": 2,
+    "bench.sustained._ADDED": 4_000,
+    "bench.sustained._QUEUED": 12_000,
+}
 
 
 @pytest.fixture
@@ -48,20 +64,39 @@ def place(open_dir: Path) -> Path:
     return open_dir
 
 
-def bench(name: str, size: str, place: Path) -> dict[str, Any]:
-    done = warm.run(
-        [sys.executable, "-m", "bench", name, "--json", *size.split(), "--chart", str(place / "chart.svg")],
-        cwd=ROOT, env={**os.environ, "TMPDIR": str(place)}, text=True, timeout=100,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+@pytest.fixture(scope="module")
+def bench_server() -> Iterator[BenchServer]:
+    with BenchServer(servers.place()) as server:
+        yield server
+
+
+@pytest.fixture
+def bench(
+    bench_server: BenchServer, place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Iterator[Callable[[str, str], dict[str, Any]]]:
+    """Run the command in this process, so that all benches share one server and one import of matplotlib."""
+    from bench.__main__ import main
+
+    monkeypatch.setattr("bench.ground.BenchServer", lambda _: contextlib.nullcontext(bench_server))
+    monkeypatch.setattr(subprocess, "Popen", warm.Popen)
+    monkeypatch.setattr(tempfile, "tempdir", str(place))
+    for name, value in ({} if FULL else SMALL_CONSTANTS).items():
+        monkeypatch.setattr(name, value)
+
+    def run(name: str, size: str) -> dict[str, Any]:
+        monkeypatch.setattr(sys, "argv", ["bench", name, "--json", *size.split(), "--chart", str(place / "chart.svg")])
+        assert main() == 0
+        return json.loads(capsys.readouterr().out)
+
+    on_sigterm = signal.getsignal(signal.SIGTERM)
+    yield run
+    signal.signal(signal.SIGTERM, on_sigterm)
 
 
 @pytest.mark.parametrize("name", SMALL)
-def test_a_bench_runs_to_its_end(name: str, place: Path) -> None:
+def test_a_bench_runs_to_its_end(name: str, bench: Callable[[str, str], dict[str, Any]], place: Path) -> None:
     size, keys = SMALL[name]
-    found = bench(name, size, place)
+    found = bench(name, size)
 
     assert found["bench"] == name
     assert found["line"].lower().startswith(f"{name}: ")
@@ -72,7 +107,7 @@ def test_a_bench_runs_to_its_end(name: str, place: Path) -> None:
         assert one["wanted"]
         assert any(letter.isdigit() for letter in one["measured"])
         assert isinstance(one["reached"], bool)
-    assert list(place.glob("bench-*")) == [], "its server's and services' files are gone"
+    assert list(place.glob("bench-*")) == [], "the files of its services are gone"
 
 
 def test_every_bench_has_a_test() -> None:
@@ -92,6 +127,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(place: Path) -> None:
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     text = page.read_text()
+    assert list(place.glob("bench-*")) == [], "the files of its servers and services are gone"
     assert "{{" not in text
     assert "| lab of 500 jobs, one sleeps 900 ms: median" in text
     assert "## shutdown" in text

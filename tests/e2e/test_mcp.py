@@ -1,25 +1,34 @@
 """`supervisor mcp` as an assistant meets it: through the protocol's own client, over stdin and stdout."""
 
+from __future__ import annotations
+
 import asyncio
 import json
 import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
-from mcp import Client, MCPError, StdioServerParameters
 
 from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
+
+if TYPE_CHECKING:  # the import takes a second, and each process of the tests reads this file
+    from mcp import Client
 
 MOST = 24_000
 
 
 @pytest.fixture
-def assistant(cli: Cli) -> Callable[..., AbstractAsyncContextManager[Client]]:  # noqa: F811
+def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., AbstractAsyncContextManager[Client]]:  # noqa: F811
+    from mcp import Client, StdioServerParameters
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", warm.create_subprocess_exec)
+
     def connect(*words: str) -> Client:
         command = ["-m", "supervisor", "mcp", *words]
         return Client(StdioServerParameters(command=sys.executable, args=command, env=cli.env, cwd=ROOT))
@@ -136,6 +145,8 @@ def test_every_change_has_a_dry_run(cli: Cli, db: Database) -> None:  # noqa: F8
 
 
 async def test_a_call_that_is_given_up_ends_its_command(assistant: Any, db: Database) -> None:
+    from mcp import MCPError
+
     ask_locks = "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
     with db.connect() as conn, conn.transaction():
         conn.execute("lock supervisor.dead_letter")

@@ -10,6 +10,7 @@ from supervisor import retry_jobs
 from supervisor.rehearsal import RehearsalFailed, Rehearsed, rehearse
 from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.service import Service
@@ -25,6 +26,7 @@ Jobs = list[tuple[int, str]]
 def writes(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     db.execute("create table writes (n int)")
     monkeypatch.setenv("EFFECTS_DATABASE_URL", db.conninfo)
+    monkeypatch.setattr("subprocess.Popen", warm.Popen)
 
 
 def checksums(db: Database) -> dict[str, str]:
@@ -96,13 +98,13 @@ def test_the_command_says_it_in_groups_and_a_canary_stops(
     cli("jobs", "retry", "--status", "dead", "--canary", "5").refused(exit_codes.USAGE, "--canary", "1%")
     cli("jobs", "retry", "--kind", "r.sync", "--canary", "5%", "--rehearse", "1").refused(exit_codes.USAGE, "one of")
 
+    for n in range(20):  # before the service starts: it could claim a job that is not yet dead
+        dead(db, "r.async", f'{{"n": {7 if n in (8, 9) else 1}}}')
     service(handlers=MODULE, processes=1)
     stopped = cli("jobs", "retry", "--kind", "r.sync", "--canary", "1%", "--json", **env)
     assert stopped.code == exit_codes.FAILED
     document = json.loads(stopped.out)
     assert (document["state"], document["retried"], document["left"]) == ("stopped", 5, 0)
-    for n in range(20):
-        dead(db, "r.async", f'{{"n": {7 if n in (8, 9) else 1}}}')
     stopped = cli("jobs", "retry", "--kind", "r.async", "--canary", "10%")
     assert stopped.code == exit_codes.FAILED
     assert "14 of 20 retried: " in stopped.out  # two, four, eight

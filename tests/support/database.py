@@ -166,9 +166,21 @@ def _ensure_template(server: Server) -> str:
         migrate(server.conninfo(making), schema=SCHEMA)
         with psycopg.connect(server.conninfo(making), autocommit=True) as conn:
             conn.execute(EFFECTS.encode())
+        _shrink(server, making)
         # It gets its name when complete: a migration that fails is tried again by the next test.
         _as_role(server, f"alter database {making} rename to {TEMPLATE}")
     return TEMPLATE
+
+
+def _shrink(server: Server, name: str) -> None:
+    """Leave fewer files and pages in the catalogs of a database that is copied thousands of times."""
+    with psycopg.connect(server.superuser_conninfo(name), autocommit=True) as conn:
+        conn.execute("delete from pg_description where objoid < 16384")  # the help texts of built-in objects
+        [tables] = conn.execute(
+            "select string_agg(oid::regclass::text, ', ') from pg_class"
+            " where relkind = 'r' and oid < 16384 and not relisshared"
+        ).fetchone()
+        conn.execute(f"vacuum full {tables}")
 
 
 def _as_role(server: Server, sql: str) -> None:

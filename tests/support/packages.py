@@ -1,16 +1,15 @@
 """This tree as users get it: as a wheel or a git repository, and installed where nothing else is."""
 
-import atexit
-import functools
 import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+
+from tests.support import once
 
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
@@ -23,12 +22,8 @@ def run(*words: object, cwd: Path = ROOT) -> str:
     return done.stdout.strip()
 
 
-@functools.cache
 def wheel() -> Path:
-    place = Path(tempfile.mkdtemp(prefix="wheel-"))
-    atexit.register(shutil.rmtree, place)
-    run(TOOLS / "uv", "build", "--wheel", "--out-dir", place)
-    [built] = place.glob("*.whl")
+    [built] = once.made("wheel", lambda place: run(TOOLS / "uv", "build", "--wheel", "--out-dir", place)).glob("*.whl")
     return built
 
 
@@ -39,7 +34,7 @@ def repository(place: Path) -> Path:
             (place / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, place / name)
     for words in ("init", "config user.name Test", "config user.email test@example.com", "add .", "commit -m All"):
-        run("git", *words.split(), cwd=place)
+        run("git", "-c", "core.compression=0", *words.split(), cwd=place)
     return place
 
 

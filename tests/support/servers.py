@@ -36,7 +36,7 @@ import pytest
 from psycopg import sql
 
 from supervisor.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
-from tests.support import proc
+from tests.support import once, proc
 from tests.support.sizes import FULL
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
@@ -252,6 +252,15 @@ class Server:
         if self._account:
             os.chown(self.dir, self._account.uid, self._account.gid)
         data = self.dir / "data"
+        pristine = once.made(f"cluster-{self.version}", self._initdb)
+        if not data.exists():
+            subprocess.run(["cp", "-a", pristine / "data", data], check=True)
+        with (data / "postgresql.conf").open("a") as file:
+            file.write(f"{_CONFIG}port = {self.port}\nunix_socket_directories = '{self.dir}'\n")
+        (data / "pg_hba.conf").write_text(_HBA)
+
+    def _initdb(self, keep_in: Path) -> None:
+        data = self.dir / "data"
         made = subprocess.run(
             [
                 str(self._programs / "initdb"), "-D", str(data), "-U", "postgres", "--encoding=UTF8", "--locale=C",
@@ -261,9 +270,7 @@ class Server:
         )  # fmt: skip
         if made.returncode != 0:
             pytest.fail(f"initdb of PostgreSQL {self.version} failed: {made.stderr[-2000:]}")
-        with (data / "postgresql.conf").open("a") as file:
-            file.write(f"{_CONFIG}port = {self.port}\nunix_socket_directories = '{self.dir}'\n")
-        (data / "pg_hba.conf").write_text(_HBA)
+        subprocess.run(["cp", "-a", data, keep_in], check=True)
 
 
 class Servers:

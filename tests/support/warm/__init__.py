@@ -1,0 +1,197 @@
+"""Starts Python programs as forks of a process that has imported the service: the template.
+
+The import is most of what a short command costs. `Popen`, `run` and `create_subprocess_exec` work like those of the
+standard library. They fork `python -c ...` and `python -m ...` of this repository's modules, and start all else anew.
+
+Each tree has a template of its own, such as those of other releases (tests/upgrade/releases.py).
+
+Always true: a program is started anew if its import could have another result: with two trees on its path, or with
+other values of variables that are read at the start. With TEST_FULL=1, every program is started anew.
+
+Elsewhere: what the template prepares (__main__.py); how a fork becomes the program (forks.py).
+"""
+
+import asyncio
+import atexit
+import inspect
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+from asyncio.unix_events import _UnixSubprocessTransport
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+ROOT: Final = Path(__file__).resolve().parents[3]
+# What Python, the C library and other libraries read when they start. All else is read later.
+_READ_AT_START: Final = (
+    "PYTHON",
+    "LD_",
+    "MALLOC_",
+    "GLIBC_",
+    "LANG",
+    "LC_",
+    "TZ",
+    "PROMETHEUS_",
+    "OTEL_PYTHON_",
+    "_TYPER_",
+)
+UNBUFFERED: Final = "PYTHONUNBUFFERED"
+_PACKAGES: Final = ("supervisor", "bench", "tests")
+_MOST_BYTES: Final = 1_000_000
+_MOST_FDS: Final = 16
+PATIENCE: Final = "TEST_PATIENCE"
+"""Names a variable of a command: JSON of limits in seconds, by module and name, that short forms do not wait out."""
+_ROOM: Final = "-" * 1000  # in the template's command line, so that a fork can write its own over it
+
+_PlainPopen: Final = subprocess.Popen
+_started_anew: Final = _PlainPopen._execute_child
+_one_at_a_time: Final = threading.Lock()
+
+
+class Program(NamedTuple):
+    """What a fork becomes. *fds* maps each number of a descriptor in the program to its number in this process."""
+
+    words: list[str]
+    env: dict[str, str]
+    cwd: str
+    new_session: bool
+    fds: dict[int, int]
+
+    def send(self, to: socket.socket) -> None:
+        to.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MOST_BYTES)
+        socket.send_fds(to, [json.dumps([*self[:-1], list(self.fds)]).encode()], list(self.fds.values()))
+
+    @classmethod
+    def receive(cls, requests: socket.socket) -> "Program | None":
+        """The next program; None if the other end is closed."""
+        data, fds, _, _ = socket.recv_fds(requests, _MOST_BYTES, _MOST_FDS)
+        if not data:
+            return None
+        *fields, numbers = json.loads(data)
+        return cls(*fields, dict(zip(numbers, fds, strict=True)))
+
+
+class Popen(subprocess.Popen[Any]):
+    """As subprocess.Popen. This process must adopt orphans: that makes the fork its child."""
+
+    def _execute_child(self, args: Any, *rest: Any) -> None:
+        _, _, *names = inspect.signature(_started_anew).parameters
+        given = dict(zip(names, rest, strict=True))
+        words = [str(word) for word in args] if isinstance(args, list | tuple) else []
+        env = {str(name): str(value) for name, value in (os.environ if given["env"] is None else given["env"]).items()}
+        cwd = Path(given["cwd"] or ".").resolve()
+        tree = cwd if (cwd / "supervisor").exists() else ROOT
+        plain = not any(given[name] for name in ("executable", "preexec_fn", "shell"))
+        plain = plain and given["gid"] is given["uid"] is given["gids"] is None and given["umask"] < 0
+        if not (plain and _is_ours(words) and _as_here(env, tree)):
+            _started_anew(self, args, *rest)
+            return
+        standard = (given["p2cread"], given["c2pwrite"], given["errwrite"])
+        fds = {number: number if fd == -1 else fd for number, fd in enumerate(standard)}
+        fds |= {fd: fd for fd in given["pass_fds"]}
+        self.pid = fork(tree, Program(words, env, str(cwd), bool(given["start_new_session"]), fds))
+        self._child_created = True
+        self._close_pipe_fds(  # type: ignore[attr-defined]
+            *(given[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite"))
+        )
+
+
+def run(
+    words: Sequence[str], *, input: str | None = None, timeout: float | None = None, check: bool = False, **given: Any
+) -> subprocess.CompletedProcess[Any]:
+    """As subprocess.run with its output captured."""
+    given.setdefault("stdin", subprocess.DEVNULL if input is None else subprocess.PIPE)
+    with Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **given) as process:
+        try:
+            out, err = process.communicate(input, timeout=timeout)
+        except BaseException:
+            process.kill()
+            raise
+    done = subprocess.CompletedProcess(words, process.returncode, out, err)
+    if check:
+        done.check_returncode()
+    return done
+
+
+class _Transport(_UnixSubprocessTransport):
+    def _start(self, args: Any, **given: Any) -> None:
+        self._proc = process = Popen(args, **given)
+        loop, ended = self._loop, os.pidfd_open(process.pid)
+
+        def exited() -> None:
+            loop.remove_reader(ended)
+            os.close(ended)
+            self._process_exited(process.wait())
+
+        loop.add_reader(ended, exited)
+
+
+async def create_subprocess_exec(
+    *words: str, stdin: Any = None, stdout: Any = None, stderr: Any = None, **given: Any
+) -> asyncio.subprocess.Process:
+    """As asyncio.create_subprocess_exec."""
+    loop = asyncio.get_running_loop()
+    protocol, connected = asyncio.subprocess.SubprocessStreamProtocol(2**16, loop), loop.create_future()
+    transport = _Transport(loop, protocol, words, False, stdin, stdout, stderr, 0, waiter=connected, **given)
+    await connected
+    return asyncio.subprocess.Process(transport, protocol, loop)
+
+
+def _is_ours(words: list[str]) -> bool:
+    return words[:2] == [sys.executable, "-c"] or (
+        words[:2] == [sys.executable, "-m"] and words[2].split(".")[0] in _PACKAGES
+    )
+
+
+def _as_here(env: dict[str, str], tree: Path) -> bool:
+    """Whether an import in this environment gives what the template of *tree* has."""
+    if os.environ.get("TEST_FULL"):
+        return False
+
+    def read_at_start(variables: dict[str, str]) -> dict[str, str]:
+        left_out = (UNBUFFERED, "PYTHONPATH")
+        return {
+            name: value for name, value in variables.items() if name.startswith(_READ_AT_START) and name not in left_out
+        }
+
+    # Further modules may be found there, but no other service.
+    places = [Path(place) for place in env.get("PYTHONPATH", "").split(os.pathsep) if place]
+    others = [place for place in places if place.resolve() != tree and (place / "supervisor").exists()]
+    return not others and read_at_start(env) == read_at_start(dict(os.environ))
+
+
+templates: Final[dict[tuple[int, Path], socket.socket]] = {}
+"""The socket to the template of each tree, by the pid of the process that may use it."""
+
+
+def fork(tree: Path, program: Program) -> int:
+    """Start *program* from the template of *tree*, and return its pid."""
+    with _one_at_a_time:
+        template = _template(tree)
+        program.send(template)
+        answer = template.recv(100)
+    if not answer:
+        raise RuntimeError("the template has ended")
+    return int(answer)
+
+
+def _template(tree: Path) -> socket.socket:
+    """Start the template of *tree* if there is none. It ends when its socket is closed."""
+    key = (os.getpid(), tree)
+    if key not in templates:
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            process = _PlainPopen(
+                [sys.executable, "-m", __name__, str(theirs.fileno()), _ROOM],
+                cwd=tree,
+                pass_fds=[theirs.fileno()],
+                stdin=subprocess.DEVNULL,
+            )
+        templates[key] = ours
+        atexit.register(process.wait, 10)
+        atexit.register(ours.close)
+    return templates[key]

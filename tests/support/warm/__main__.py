@@ -1,0 +1,65 @@
+"""The template: it imports the service, does what every command would do with the same result, and then forks."""
+
+import contextlib
+import gc
+import importlib
+import pkgutil
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+from tests.support.warm import ROOT, forks
+
+_NOT_IMPORTED: Final = ("__main__", "preload", "django", "pytest", "pydantic_ai", "sqlalchemy")
+"""Names of modules and packages that do something at their import, or bring much that the service never needs."""
+
+
+def _serve(number: int) -> None:
+    """Import the service; then fork commands."""
+    gc.disable()
+    supervisor = importlib.import_module("supervisor")
+    for module in pkgutil.walk_packages(supervisor.__path__, "supervisor."):
+        if not set(module.name.split(".")) & set(_NOT_IMPORTED):
+            with contextlib.suppress(ImportError):  # a library that is not installed here
+                importlib.import_module(module.name)
+    if Path.cwd() == ROOT:
+        _prepare()
+    gc.freeze()  # no fork has to look through all that again
+    gc.enable()
+    forks.serve(socket.socket(fileno=number))
+
+
+def _prepare() -> None:
+    """Do once what each command would do anew with the same result: a third of the start of a service."""
+    from pydantic_settings import EnvSettingsSource
+    from typer import main as typer_main
+    from typer.core import TyperArgument, TyperOption
+
+    from supervisor.cli.app import app
+    from supervisor.dashboard.render import environment
+    from supervisor.db import statements
+    from supervisor.db.schema import migrate
+    from supervisor.settings import Settings
+
+    build, built = typer_main.get_command, typer_main.get_command(app)
+    typer_main.get_command = lambda wanted: built if wanted is app else build(wanted)
+    groups = [built]
+    for group in groups:
+        groups += getattr(group, "commands", {}).values()
+        for parameter in group.params:
+            if isinstance(parameter, (TyperArgument, TyperOption)):
+                parameter.get_runtime_param()  # the parameter keeps it
+    look = EnvSettingsSource._field_is_complex
+    source = EnvSettingsSource(Settings)
+    seen = {id(field): look(source, field) for field in Settings.model_fields.values()}
+    EnvSettingsSource._field_is_complex = lambda self, field: seen.get(id(field)) or look(self, field)
+    migrate.functions_digest(statements.DEFAULT_SCHEMA)  # it keeps the rendered texts
+    for name in statements.texts():
+        statements.statement(name, statements.DEFAULT_SCHEMA)
+    for name in environment().list_templates():
+        environment().get_template(name)
+
+
+if __name__ == "__main__":
+    _serve(int(sys.argv[1]))
