@@ -1,12 +1,12 @@
 """How long a failed job waits before its next attempt.
 
-The wait doubles with each attempt, up to a cap. It then varies by half in both directions, so that jobs that failed
+The wait doubles with each attempt, up to a cap. It then varies at random (jitter), so that jobs that failed
 together do not come back together:
 
-    least(cap, base * 2^attempts) * (0.5 + random())        seconds
+    least(cap, base * 2^attempts) * uniform(1 - JITTER, 1 + JITTER)        seconds
 
-The database computes the wait in the statement that records the failure, by its own clock. `Backoff` carries the two
-numbers and has the same formula.
+The database computes the wait in the statement that records the failure, by its own clock
+(db/schema/functions/010_backoff.sql, which takes JITTER from here). `Backoff` has the same formula.
 
 A handler may use a function of the attempt instead, which `evaluate` calls in the worker. If this function raises or
 returns no usable wait, the job gets the default wait.
@@ -25,6 +25,9 @@ from typing import Final, TypeAlias
 
 #: The longest wait between two attempts, in seconds (30 days).
 MAX_DELAY_S: Final = 30 * 86_400.0
+
+#: By which share a wait varies in both directions.
+JITTER: Final = 0.5
 
 BackoffFunction: TypeAlias = "Callable[[int], float | timedelta]"
 
@@ -56,7 +59,12 @@ class Backoff:
 
     def varied(self, attempts: int) -> float:
         """Return a wait after *attempts* attempts, with its random part."""
-        return self.upper(attempts) * random.uniform(0.5, 1.5)
+        return random.uniform(*jitter_range(self.upper(attempts)))
+
+
+def jitter_range(seconds: float) -> tuple[float, float]:
+    """Return the shortest and the longest wait that jitter makes of *seconds*."""
+    return seconds * (1 - JITTER), seconds * (1 + JITTER)
 
 
 def evaluate(function: BackoffFunction, attempt: int) -> tuple[float | None, str | None]:

@@ -26,6 +26,7 @@ from typing import Final, Protocol, cast, runtime_checkable
 from urllib.parse import parse_qsl, unquote
 
 from supervisor.errors import BrokerRefused
+from supervisor.outbox.brokers import BUILT_IN
 from supervisor.outbox.event import Event
 from supervisor.runtime import secrets
 from supervisor.runtime.package import extra_command
@@ -35,14 +36,6 @@ GROUP: Final = "supervisor.brokers"
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 
 _PREFIXES: Final = ("ce-", "ce_", "cloudevents:", "cloudevents_")
-_BUILT_IN: Final[dict[str, tuple[str, str, tuple[str, ...]]]] = {
-    # scheme: (module, extra of this package, modules that the extra installs)
-    "nats": ("supervisor.outbox.brokers.nats", "nats", ("nats",)),
-    "tls": ("supervisor.outbox.brokers.nats", "nats", ("nats",)),
-    "amqp": ("supervisor.outbox.brokers.rabbitmq", "rabbitmq", ("aio_pika",)),
-    "amqps": ("supervisor.outbox.brokers.rabbitmq", "rabbitmq", ("aio_pika",)),
-    "kafka": ("supervisor.outbox.brokers.kafka", "kafka", ("aiokafka", "confluent_kafka")),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,8 +219,8 @@ def find_driver(address: Address) -> Driver:
         BrokerRefused: There is no such driver, or a package that it needs is not installed.
     """
     scheme = address.scheme
-    if scheme in _BUILT_IN:
-        module, extra, needed = _BUILT_IN[scheme]
+    if scheme in BUILT_IN:
+        module, extra, needed = BUILT_IN[scheme]
         try:
             return cast("Driver", import_module(module).DRIVER)
         except ModuleNotFoundError as error:
@@ -240,7 +233,7 @@ def find_driver(address: Address) -> Driver:
     found = [point for point in entry_points(group=GROUP) if point.name == scheme]
     if not found:
         others = {point.name for point in entry_points(group=GROUP)}
-        known = ", ".join(sorted(_BUILT_IN.keys() | others))
+        known = ", ".join(sorted(BUILT_IN.keys() | others))
         raise BrokerRefused(
             address.setting, f"has the scheme {scheme!r}, for which there is no driver; the schemes are {known}"
         )

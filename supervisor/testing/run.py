@@ -6,10 +6,10 @@ Counts and waits come from transitions.py and model/backoff.py. The package's ow
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final, ParamSpec
+from typing import TYPE_CHECKING, Final, ParamSpec
 
 from supervisor.db.queries.worker import ClaimedJob
-from supervisor.model.backoff import Backoff
+from supervisor.model.backoff import Backoff, jitter_range
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
 from supervisor.model.outcome import Outcome
@@ -124,5 +124,4 @@ def _wait(outcome: Outcome, attempt: int, backoff: Backoff) -> tuple[float, floa
         return outcome.delay, outcome.delay
     if outcome.event == "interrupted":
         return 0.0, 0.0
-    middle: Any = _UNKNOWN_S if outcome.event == "unknown" else backoff.upper(attempt)
-    return middle * 0.5, middle * 1.5
+    return jitter_range(_UNKNOWN_S if outcome.event == "unknown" else backoff.upper(attempt))

@@ -1,9 +1,11 @@
 """Named values that both SQL and Python use. The SQL has them as placeholders, such as {rate_gate}.
 
-Rows and indexes hold these values, so changing one needs a migration.
+Rows and indexes hold the values that are defined here, so changing one needs a migration.
 """
 
 from typing import Final
+
+from supervisor.model.backoff import JITTER
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -35,6 +37,7 @@ DEAD_GATE: Final = 9
 
 PLACEHOLDERS: Final = {
     "parked_at": f"'{PARKED_AT}'::timestamptz",
+    "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for number, name in enumerate(GATES, 1)},
     "step_gate": str(STEP_GATE),

@@ -130,7 +130,7 @@ begin
         when p_event = 'failed' then v_now + {schema}.backoff(p_job.attempts, p_base_s, p_cap_s)
         when p_event = 'crashed' then v_now + {schema}.backoff(v_crashes, p_base_s, p_cap_s)
         -- Workers that know the kind can take it later. The pauses grow, so that many such jobs cost little.
-        else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - v_since))) * (0.5 + random()))
+        else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - v_since))) * {jitter})
     end;
     update {schema}.job j
        set lease = null,

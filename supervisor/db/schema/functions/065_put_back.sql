@@ -56,7 +56,7 @@ begin
         put as (
             update {schema}.job j
                set run_at = v_now + make_interval(secs =>
-                       least(300, greatest(1, coalesce(extract(epoch from v_now - j.unknown_since), 0))) * (0.5 + random())),
+                       least(300, greatest(1, coalesce(extract(epoch from v_now - j.unknown_since), 0))) * {jitter}),
                    unknown_since = coalesce(j.unknown_since, v_now),
                    last_error = case when j.unknown_since is null
                                      then format('no handler for kind %L in a worker that looked: put back for workers that know it', j.kind)
