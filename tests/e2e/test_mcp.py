@@ -27,7 +27,7 @@ MOST = 24_000
 def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., AbstractAsyncContextManager[Client]]:  # noqa: F811
     from mcp import Client, StdioServerParameters
 
-    monkeypatch.setattr(asyncio, "create_subprocess_exec", warm.create_subprocess_exec)
+    monkeypatch.setattr("uvloop.Loop.subprocess_exec", warm.subprocess_exec)
 
     def connect(*words: str) -> Client:
         command = ["-m", "supervisor", "mcp", *words]

@@ -1,6 +1,6 @@
 """Starts Python programs as forks of a process that has imported the service: the template.
 
-The import is most of what a short command costs. `Popen`, `run` and `create_subprocess_exec` work like those of the
+The import is most of what a short command costs. `Popen`, `run` and `subprocess_exec` work like those of the
 standard library. They fork `python -c ...` and `python -m ...` of this repository's modules, and start all else anew.
 
 Each tree has a template of its own, such as those of other releases (tests/upgrade/releases.py).
@@ -130,15 +130,14 @@ class _Transport(_UnixSubprocessTransport):
         loop.add_reader(ended, exited)
 
 
-async def create_subprocess_exec(
-    *words: str, stdin: Any = None, stdout: Any = None, stderr: Any = None, **given: Any
-) -> asyncio.subprocess.Process:
-    """As asyncio.create_subprocess_exec."""
-    loop = asyncio.get_running_loop()
-    protocol, connected = asyncio.subprocess.SubprocessStreamProtocol(2**16, loop), loop.create_future()
+async def subprocess_exec(
+    loop: asyncio.AbstractEventLoop, make_protocol: Any, *words: str, stdin: Any, stdout: Any, stderr: Any, **given: Any
+) -> tuple[_Transport, Any]:
+    """Replaces the method of this name of an event loop."""
+    protocol, connected = make_protocol(), loop.create_future()
     transport = _Transport(loop, protocol, words, False, stdin, stdout, stderr, 0, waiter=connected, **given)
     await connected
-    return asyncio.subprocess.Process(transport, protocol, loop)
+    return transport, protocol
 
 
 def _is_ours(words: list[str]) -> bool:

@@ -3,7 +3,6 @@
 The template forks twice, so the program becomes a child of the process that asked for it, which adopts orphans.
 """
 
-import asyncio
 import atexit
 import ctypes
 import fcntl
@@ -22,6 +21,8 @@ from collections.abc import Callable
 from multiprocessing import util
 from pathlib import Path
 from typing import Any, Final, NoReturn
+
+import uvloop
 
 from tests.support import proc, warm
 from tests.support.warm import Program
@@ -132,7 +133,7 @@ def _keep_template() -> None:
     tree = Path(sys.modules["supervisor"].__path__[0]).resolve().parent
     warm.templates[os.getpid(), tree] = template
     subprocess.Popen = warm.Popen
-    asyncio.create_subprocess_exec = warm.create_subprocess_exec
+    uvloop.Loop.subprocess_exec = warm.subprocess_exec
     util.spawnv_passfds = lambda path, args, fds: warm.fork(tree, _helper(args, fds))
 
 
