@@ -128,13 +128,13 @@ def rehearse(
     jobs: Sequence[tuple[int, str]],
     *,
     statement_timeout_s: float,
-    told: Callable[[], object] = lambda: None,
+    after_job: Callable[[], object] = lambda: None,
 ) -> list[Rehearsed]:
     """Run *jobs* (id and kind) in transactions that are rolled back. Return how each would end, in their order.
 
     Args:
         handlers: The modules with the handlers.
-        told: Called after each job.
+        after_job: Called after each job.
 
     Raises:
         RehearsalFailed: The handlers cannot be imported, the database cannot be reached, or calls cannot be refused.
@@ -151,7 +151,7 @@ def rehearse(
                     allowed.add(answer["id"])
                 else:
                     found[answer["id"]] = Rehearsed(**{"kind": kinds[answer["id"]], **answer})
-                    told()
+                    after_job()
             left = [(job_id, kind) for job_id, kind in left if job_id not in found and job_id not in allowed]
     return [found[job_id] for job_id, _ in jobs]
 

@@ -16,7 +16,7 @@ Each function accepts any connection that `enqueue` takes. With an async connect
 command is part of the caller's transaction. It takes effect when that commits, and all supervisors know of it within a
 second.
 
-Always true: if a command passes `check_command`, the database can refuse it only because the entry does not exist. The
+Always true: `check_command` finds every mistake in the arguments of a command before anything is sent. The
 next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
 
 Elsewhere: the page for users (docs/cron.md); ticks (model/cron.py); the statements (db/queries/schedules.py,
@@ -82,6 +82,10 @@ def check_command(
         Timetable(cron)
     if missed:
         check_missed(missed)
+
+
+check_order = check_command
+"""Deprecated name of `check_command`."""
 
 
 def read_missed(text: str) -> int:

@@ -382,7 +382,7 @@ def _filter(
     if key is not None:
         check_key("key", key)
     if status is not None and status not in allowed:
-        raise InvalidJob("status", f"must be of {', '.join(allowed)}")
+        raise InvalidJob("status", f"must be one or more of {', '.join(allowed)}")
     older_s = None if older_than is None else check_seconds("older_than", older_than, MAX_AGE_S, zero=True)
     statuses = allowed if status is None else (status,)
     return Filter(statuses, queue, kind, older_s=older_s, key=key)

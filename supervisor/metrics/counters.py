@@ -119,7 +119,7 @@ class Metrics:
         )
         self.listening = gauge("listening", "1 while LISTEN works, 0 while the service polls for jobs.")
         self.notices = counter("notices_total", "Notifications received.")
-        self.polls = counter("polls_total", "Polls for due jobs, which no notification asked for.")
+        self.polls = counter("polls_total", "Polls for due jobs that were not caused by a notification.")
         self.poll_interval_seconds = gauge(
             "poll_interval_seconds", "Current time between two polls. It is shorter while LISTEN does not work."
         )

@@ -110,7 +110,7 @@ _OF_DATABASE: Final = (
         "Missing while it works. At most 20 are named, those that are away longest.",
         ("need",),
     ),
-    ("need_jobs", "Jobs that wait until this is back.", ("need",)),
+    ("need_jobs", "Jobs that wait until this need is available again.", ("need",)),
     (
         "failed_jobs",
         "Jobs by the class of their last error, and what became of them: dead, or retried within a week. The first 20 "
@@ -144,7 +144,7 @@ _OF_DATABASE: Final = (
         "Cron entries by state: open, paused, broken (their next tick cannot be computed), retired.",
         ("state",),
     ),
-    ("schedule_overdue_seconds", "Delay of the cron entry that is latest. 0 if none is late."),
+    ("schedule_overdue_seconds", "Delay of the most overdue cron entry. 0 if none is late."),
     (
         "outbox_pending",
         "Events in the outbox that are not published yet. Counting stops at 2,000 in each of the 64 parts.",
@@ -178,7 +178,7 @@ _OF_DATABASE: Final = (
     (
         "oldest_snapshot_transactions",
         "Like supervisor_oldest_snapshot_seconds, but in transactions that began since. Also known for replication "
-        "slots, and whatever the role may see.",
+        "slots, and without the right to see other sessions.",
         ("owner",),
     ),
     (

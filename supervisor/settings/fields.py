@@ -157,8 +157,12 @@ class Fields(BaseSettings):
     kill_after_s: SecondsOrZero = _setting(
         "A worker that still runs a job this long after the job's timeout is killed.", 5.0
     )
-    retry_base_s: RetryDelay = _setting("Delay before the first retry of a job. It doubles with each retry.", 1.0)
-    retry_cap_s: RetryDelay = _setting("Longest delay between two attempts of a job.", 3600.0)
+    retry_base_s: RetryDelay = _setting(
+        "The first retry of a job waits about twice this long. The wait doubles with each retry.", 1.0
+    )
+    retry_cap_s: RetryDelay = _setting(
+        "Longest wait between two attempts of a job, before the random factor of 0.5 to 1.5.", 3600.0
+    )
     unknown_kind_limit_s: SecondsOrZero = _setting(
         "A job that no worker has a handler for is dead after this time.", 86400.0
     )
@@ -269,7 +273,7 @@ class Fields(BaseSettings):
         min_length=1,
     )
     outbox_batch: int = _setting(
-        "How many events a relay may have sent without a confirmation yet.", 500, ge=1, le=10_000
+        "The most events that one relay has sent and the broker has not yet confirmed.", 500, ge=1, le=10_000
     )
     outbox_max_attempts: int = _setting(
         "An event is parked after the broker has refused it this often.", 10, ge=1, le=32_767
@@ -297,7 +301,7 @@ class Fields(BaseSettings):
         "Topics, each with the kind of its jobs: `orders.created=order.created,payments.>=payment`.", (), says="none"
     )
     consumer: str = _setting(
-        "Name of the consumer. Consumers with the same name share the events, and remember them together.",
+        "Name of the consumer. Consumers with the same name share the events, and the record of handled ones.",
         "pg-supervisor",
     )
     keep_sent_days: int = _setting(
@@ -313,7 +317,9 @@ class Fields(BaseSettings):
 
     # Monitoring
     name: str = _computed(
-        "Name of this service in logs and views. It has no other effect.", socket.gethostname, "the host's name"
+        "Name of this service in logs and views. `supervisor slots --name` selects services by it.",
+        socket.gethostname,
+        "the host's name",
     )
     health_host: str = _setting(
         "Address on which the service serves `/metrics`, `/livez` and `/readyz`.", "127.0.0.1", min_length=1

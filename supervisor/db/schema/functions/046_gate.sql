@@ -398,7 +398,7 @@ declare
     v_key   text;
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
-        raise exception 'letting jobs in needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
+        raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
     with due as materialized (
         select n.ctid as tid from {schema}.gate_note n

@@ -98,7 +98,7 @@ begin
         raise exception 'cancel_jobs needs a filter: kind, queue, statuses, older_than or key' using errcode = '22023';
     end if;
     if not statuses <@ '{queued,running}' or statuses = '{}' then
-        raise exception 'statuses must be of queued, running' using errcode = '22023';
+        raise exception 'statuses must be one or more of queued, running' using errcode = '22023';
     end if;
     if most not between 1 and 10000 then
         raise exception 'most must be between 1 and 10000' using errcode = '22023';
@@ -133,7 +133,7 @@ declare
     v_id  bigint;
 begin
     if not statuses <@ '{dead,cancelled}' or statuses = '{}' then
-        raise exception 'statuses must be of dead, cancelled' using errcode = '22023';
+        raise exception 'statuses must be one or more of dead, cancelled' using errcode = '22023';
     end if;
     if most not between 1 and 10000 then
         raise exception 'most must be between 1 and 10000' using errcode = '22023';
