@@ -1,4 +1,4 @@
-"""Who may look, from where, and whose forms are taken."""
+"""Access to the dashboard: authentication, allowed hosts, and which forms it accepts."""
 
 import subprocess
 import sys
@@ -26,7 +26,7 @@ PAGES = ("/", "/jobs", "/queues", "/health", "/overview.json", "/jobs.json", "/j
 
 
 def refused_start(db: Database, *arguments: str, command: str = "dashboard", **settings: Any) -> str:
-    """Start something that must not start; its one line."""
+    """Run a command that must refuse to start. Returns its one line of error output."""
     env = Service(db, **settings).env
     done = warm.run([sys.executable, "-m", "supervisor", command, *arguments], cwd=ROOT, env=env, text=True, timeout=30)
     assert done.returncode == exit_codes.CONFIG, done.stderr
@@ -156,7 +156,7 @@ def test_basic_authentication(dashboard: Start) -> None:
     for broken in ("Basic", "Basic !!!", "Basic b3Bz", "Bearer päss:word", "Digest x"):
         assert page.get("/", headers={"authorization": broken.encode()}).status_code == 401, broken
     assert page.get("/login").status_code == 404
-    # A browser sends it by itself, so it does not stand for a form of ours.
+    # A browser sends the password automatically, so the password does not replace the form token.
     refused = page.client.post("/jobs/order", data={"id": "1", "order": "cancel"}, auth=("ops", "päss:word"))
     assert refused.status_code == 403
 
@@ -228,7 +228,7 @@ def test_behind_a_proxy_with_a_host_header_of_its_own_forms_work_or_say_what_is_
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     data = {"id": str(job_id), "order": "cancel", "form_token": page.form_token()}
-    origin = {"origin": "https://jobs.example"}  # where the browser is; the proxy asks for this machine
+    origin = {"origin": "https://jobs.example"}  # the browser's address; the proxy sends a local Host header
     old = page.client.post("/jobs/order", data=data, headers=origin)
     assert old.status_code == 403
     assert "its proxy must forward the Host header" in old.text

@@ -118,7 +118,7 @@ def test_it_ends_when_its_parent_is_killed(db: Database, service: Callable[..., 
 
 
 def test_it_is_there_while_the_database_is_away(blank_db: Database, service: Callable[..., Service]) -> None:
-    """It is wanted most when nothing else comes up."""
+    """Operators need the dashboard most when nothing else starts."""
     db = blank_db
     one = Service(db, processes=1, dashboard_port="auto", env={"SUPERVISOR_DATABASE_URL": _nowhere(db.conninfo)})
     with one:
@@ -222,7 +222,7 @@ def test_behind_a_proxy_that_strips_a_path(db: Database, dashboard: Callable[...
 def test_behind_a_proxy_that_keeps_the_path(dashboard: Callable[..., Any]) -> None:
     word = "0123456789abcdef-token"
     page = dashboard(dashboard_root_path="/ops/jobs", dashboard_token=word)
-    with httpx.Client(follow_redirects=True) as browser:  # page.address ends with the path, which is so sent along
+    with httpx.Client(follow_redirects=True) as browser:  # page.address ends with the path, so requests include it
         shown = browser.get(f"{page.address}/jobs", headers={"accept": "text/html"})
         assert [answer.status_code for answer in shown.history] == [303], "one redirect, to the login page"
         assert shown.status_code == 200
@@ -235,7 +235,7 @@ def test_behind_a_proxy_that_keeps_the_path(dashboard: Callable[..., Any]) -> No
 
 
 def test_nobody_looks_then_nothing_is_asked(db: Database, dashboard: Callable[..., Any]) -> None:
-    """A dashboard that nobody has opened holds no connection."""
+    """A dashboard holds no connection until a page is opened."""
     dashboard()
     began = time.monotonic()
     seen = db.server_sessions("pg-supervisor dashboard%")

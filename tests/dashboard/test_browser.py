@@ -23,7 +23,7 @@ Start = Callable[..., Dashboard]
 def test_a_click_on_retry_is_seen_to_run_the_job(
     db: Database, service: Callable[..., Service], dashboard: Start, browser: Browser
 ) -> None:
-    """From the list of dead jobs, without a reload, by what the page itself shows."""
+    """The user starts at the list of dead jobs and never reloads the page."""
     [job_id] = enqueue(db, "t.fail", {"times": 1}, max_attempts=1)
     service(processes=1)
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[job_id])
@@ -63,7 +63,7 @@ def test_a_running_job_is_watched_and_cancelled(
 
 
 def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser: Browser) -> None:
-    """Tab and Enter reach everything; where the focus is can be seen."""
+    """Tab and Enter reach every control, and the focus is visible."""
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     browser.open(f"{page.address}/jobs/{job_id}")
@@ -93,7 +93,7 @@ def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser:
 
 
 def test_what_changes_is_taken_over_in_place(db: Database, dashboard: Start, browser: Browser) -> None:
-    """New rows come by themselves; focus, scroll and what is open stay; nothing is built anew."""
+    """New rows appear without a reload. The table element, the focus and the scroll position stay."""
     enqueue(db, "t.noop", count=40, delay=3600)
     page = dashboard()
     browser.open(f"{page.address}/jobs")
@@ -263,7 +263,7 @@ def _look_at(browser: Browser, name: str) -> None:
 
 
 def _busy(db: Database) -> tuple[list[int], list[int]]:
-    """A queue as after an hour of work: running and dead jobs, and counts by minute; (running, dead)."""
+    """Fill the queue as after an hour of work. Returns the ids of the running jobs and of the dead jobs."""
     dead = enqueue(db, "t.cancel", {"reason": "the customer is gone"}, count=2, queue="billing")
     dead += enqueue(db, "t.fail", {}, count=2, queue="email", max_attempts=1)
     dead += enqueue(db, "t.effect", {"user_id": 7, "note": 1}, queue="email")

@@ -1,4 +1,4 @@
-"""Jobs at gates on the pages: how many wait, for what one waits, and a dead one that holds its key lets it go."""
+"""The pages show how many jobs wait at gates, and for what. A click frees a key that a dead job holds."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""B39: whatever stands in a job's data, in a name or in an address is shown as text, and nothing of it runs."""
+"""B39: job data, names and addresses are shown as text and never run as script."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -17,7 +17,7 @@ from tests.support.sizes import FULL
 
 Start = Callable[..., Dashboard]
 
-OPENED: Final = 100 if FULL else 1  # texts whose pages are opened; of the others the browser reads the markup
+OPENED: Final = 100 if FULL else 1  # the browser opens the pages of these texts, and only parses the others
 _SET: Final = f"window.{CANARY}=1"
 HOSTILE: Final = (
     f"<script>{_SET}</script>",
@@ -36,7 +36,7 @@ HOSTILE: Final = (
 
 
 def test_what_is_used_here_would_run(browser: Browser, tmp_path: Path) -> None:
-    """The control: written into a page as it is, it does run, and `quiet` says so."""
+    """The control: the same text does run if it is not escaped, and `quiet` detects that."""
     ran = 0
     for text in HOSTILE[:5]:
         page = tmp_path / "raw.html"
@@ -95,7 +95,7 @@ def _visible(text: str) -> str:
 
 
 def test_json_is_sent_as_json(db: Database, dashboard: Start, browser: Browser) -> None:
-    """A browser that opens a JSON view shows text: its type is told, sniffing is off, < > & are escapes."""
+    """A browser shows a JSON view as text: the content type is set, sniffing is off, and < > & are escaped."""
     ids = {text: _everywhere(db, text, number) for number, text in enumerate(HOSTILE, 1)}
     page = dashboard()
     own = [f"/jobs/{one[0]}.json" for one in ids.values()]

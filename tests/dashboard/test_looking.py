@@ -1,4 +1,4 @@
-"""What workers run right now: written by their parents, at once while somebody looks, at no cost to anybody else."""
+"""Parents record what their workers run. They do it more often only while a dashboard page is open."""
 
 import json
 import os
@@ -19,7 +19,7 @@ SEEN = "select extract(epoch from max(seen_at))::float8 from supervisor.session 
 
 
 def doing(db: Database) -> list[dict[str, Any]]:
-    """What the open sessions say, by slot."""
+    """What the open sessions have recorded, by slot."""
     rows = db.rows("select doing from supervisor.session where closed_at is null and doing is not null order by name")
     return [row[0] for row in rows]
 
@@ -43,7 +43,7 @@ def test_parents_write_what_their_workers_run(db: Database, service: Callable[..
 
 
 def test_while_somebody_looks_it_is_a_second_old_at_most(db: Database, service: Callable[..., Service]) -> None:
-    """With the default lease it is written every ten seconds; a look makes that one, and wears off."""
+    """With the default lease the parent writes every ten seconds. After a look it writes each second for a while."""
     service(processes=2)
     wait_until(lambda: len(doing(db)) == 2, 20, "both workers are written down")
     began = db.value(SEEN)
@@ -82,7 +82,7 @@ def test_the_dashboard_says_that_somebody_looks_and_rarely(
 
 
 def test_a_look_is_nothing_to_a_parent_that_does_not_know_it(db: Database, service: Callable[..., Service]) -> None:
-    """To an older release it reads as the cancelling of job 0 of no session; odd ones are ignored by this one."""
+    """An older release reads a look as a cancel of job 0, which does nothing. This release ignores malformed looks."""
     one = service(processes=1)
     db.rows(LOOK, [json.dumps({"cancel": 0, "session": 0, "claims": 0})])
     for odd in ({"look": "x"}, {"look": None}, {"look": 1e308}, {"look": -5}):
@@ -94,7 +94,7 @@ def test_a_look_is_nothing_to_a_parent_that_does_not_know_it(db: Database, servi
 
 
 def test_without_supervisors_running_jobs_are_found_all_the_same(db: Database, dashboard: Start) -> None:
-    """Claimed rows stand at the front of their lanes, whoever holds them and whatever they say."""
+    """Claimed rows are at the front of their lanes, so they are found without a report from their worker."""
     ids = enqueue(db, "t.noop", count=50)
     db.execute("insert into supervisor.lane values ('default', 0)")
     db.execute("update supervisor.job set lease = 5, started_at = now() where id = any(%s)", [ids[:7]])

@@ -83,7 +83,7 @@ def test_every_page_is_there_within_a_second_five_at_a_time(
 
 
 def test_no_statement_reads_more_when_there_are_more_rows(db: Database) -> None:
-    """Ten times the rows, the same number of pages read, in any place of the list, whatever is asked for."""
+    """With ten times the rows, each statement reads about as many pages, at any position and with any filter."""
     conn = db.connect()
     read: dict[str, list[int]] = {}
     for rows in (ROWS // 10, ROWS):
@@ -111,7 +111,7 @@ def test_no_statement_reads_more_when_there_are_more_rows(db: Database) -> None:
 
 @pytest.mark.parametrize("statistics", ["absent", "misleading"])
 def test_statistics_cannot_make_a_page_a_scan(statistics: str, db: Database) -> None:
-    """Plans that were made, and kept, while the tables were empty, or by statistics that say so."""
+    """The plans are cached while the tables are empty. The statistics are missing, or describe empty tables."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     conn = db.connect()
     if statistics == "misleading":
@@ -130,7 +130,7 @@ def test_statistics_cannot_make_a_page_a_scan(statistics: str, db: Database) -> 
         dashboard_sql.page(conn, db.schema, ask, after=ids["last"] // 2, limit=SIZE)
         dashboard_sql.running(conn, db.schema, ask, limit=SIZE)
         conn.execute("select pg_stat_force_next_flush()")
-    conn.close()  # a session tells what it has counted at its end
+    conn.close()  # a session flushes its statistics when it ends
     db.wait_for("select count(*)::int from pg_stat_activity where application_name = 'test'", 0)
     assert scans(db) == before, "a table of jobs was scanned"
 
@@ -168,7 +168,7 @@ def test_pages_in_both_directions_show_every_job_once(db: Database) -> None:
 
 
 def test_a_page_that_ran_out_of_time_goes_on_where_it_stopped(db: Database) -> None:
-    """With no patience at all each page is one look; together they still find everything, once."""
+    """With no time allowed, each page runs one statement. Together the pages still find each job once."""
     ids = fill(db, 20_000)
     conn = db.connect()
     search = Search(Filter(ALL, "rare"))
@@ -203,7 +203,7 @@ def processor_s(db: Database, page: Dashboard, path: str) -> float:
 
 
 def expected(db: Database, search: Search) -> list[int]:
-    """What fits, by the public view and without cleverness."""
+    """The ids that match *search*, from a plain query of the public view."""
     wanted = search.wanted
     rows = db.rows(
         "select id from supervisor.jobs where status = any(%(statuses)s)"
@@ -253,7 +253,7 @@ def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def scans(db: Database) -> int:
-    """Sequential scans of the tables of jobs so far, as the server has been told of them."""
+    """The number of sequential scans of the job tables in the server's statistics."""
     return int(
         db.value(
             "select sum(seq_scan)::int from pg_stat_user_tables where schemaname = 'supervisor'"
@@ -263,7 +263,7 @@ def scans(db: Database) -> int:
 
 
 class ClaimsBeside:
-    """Claims and acknowledges all the while, and before it for comparison; (count, p50, p99) of each."""
+    """Times claims before the block and during it. Gives (count, p50, p99) for both periods."""
 
     def __init__(self, db: Database) -> None:
         self._db = db

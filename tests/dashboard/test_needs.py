@@ -1,4 +1,4 @@
-"""A provider that is away, on the pages: said first, named on the page of queues, and opened by a click."""
+"""The overview and the page of queues show a provider's outage, and a click ends it."""
 
 from collections.abc import Callable
 

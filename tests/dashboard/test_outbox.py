@@ -1,4 +1,4 @@
-"""The outbox's page: what waits, what is parked and why, who publishes; replay and drop; text from events is text."""
+"""The page Outbox: waiting and parked events, relays, replay and drop. Event data is shown as text."""
 
 from collections.abc import Callable
 
@@ -52,7 +52,7 @@ def test_it_shows_parked_events_and_relays_as_text(db: Database, dashboard: Star
 
 
 def test_chosen_events_are_replayed_and_dropped(db: Database, dashboard: Start, browser: Browser) -> None:
-    """Also one whose id is above 2^53, where a browser's own numbers end."""
+    """One id is above 2^53, which JavaScript's numbers cannot hold exactly."""
     db.execute("alter table supervisor.outbox alter id restart with 9007199254740993")
     ids = park(db, *(NewEvent("orders.created", {"n": n}, key=f"order-{n}") for n in range(4)))
     page = dashboard()
@@ -80,7 +80,7 @@ def test_odd_orders_are_refused_and_read_only_changes_nothing(db: Database, dash
         ({"order": "drop", "id": str(2**63)}, 400), ({"order": "replay", "id": ["1"] * 201}, 400),
     ):  # fmt: skip
         assert page.order("/outbox/order", form_page="/outbox", **form).status_code == status, form
-    # No token, another's token, another's origin: none of it is an order.
+    # A command with no token, a wrong token or a foreign origin is refused.
     assert page.client.post("/outbox/order", data={"order": "drop", "id": one}).status_code == 403
     stolen = {"form_token": "0" * 64, "order": "drop", "id": one}
     assert page.client.post("/outbox/order", data=stolen).status_code == 403

@@ -1,4 +1,4 @@
-"""What is shown when the database does not do its part: a page that says so, soon, and the next one that works."""
+"""When the database fails, the dashboard soon shows an error page. It recovers when the database does."""
 
 import time
 from collections.abc import Callable
@@ -34,7 +34,7 @@ def test_a_database_that_is_away_is_told_and_found_again(db: Database, dashboard
         assert page.get(path).status_code == 200
     db.server.stop("fast")
     try:
-        for path in PATHS:  # what was asked a moment ago may be shown once more
+        for path in PATHS:  # a cached answer may be served once more
             wait_until(lambda path=path: page.get(path).status_code == 503, 15, f"{path} says it")  # type: ignore[misc]
             said(page.get(path), "The database does not answer")
             answer = page.get(path, headers={"accept": "application/json"})
@@ -50,7 +50,7 @@ def test_a_database_that_is_away_is_told_and_found_again(db: Database, dashboard
 
 
 def test_a_frozen_database_ends_in_a_page_not_in_a_wait(db: Database, dashboard: Start) -> None:
-    """Connected and silent: the worst kind. Every request is answered within its patience, and connections stay few."""
+    """The connection stays open but the server is silent. The request still gets its answer in time."""
     with Proxy(db.conninfo) as proxy:
         page = dashboard(env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
         assert page.get("/jobs").status_code == 200
@@ -110,7 +110,7 @@ def test_a_row_that_others_hold_is_not_waited_for_for_ever(db: Database, dashboa
 
 
 def test_with_the_rights_of_a_reader_and_of_an_operator(db: Database, dashboard: Start) -> None:
-    """The dashboard needs no more than these roles have; what a reader may not do is refused, in words."""
+    """These roles have all rights that the dashboard needs. A reader's commands are refused with the reason."""
     [job_id] = enqueue(db, "t.noop", delay=3600)
     roles = Roles(db)
     roles.make()

@@ -15,9 +15,9 @@ from tests.support.tools import missing
 
 @pytest.fixture(scope="session")
 def engine() -> set[str]:
-    """An engine with the base images; the names of images that could not be had."""
+    """Start an engine with the base images. Gives the names of the images that are not available."""
     try:
-        if not os.environ.get("CI"):  # elsewhere nobody's machine gets an engine unasked
+        if not os.environ.get("CI"):  # elsewhere, an engine is installed only on request
             subprocess.run(["docker", "compose", "version"], env=docker.environment(), check=True, capture_output=True)
             subprocess.run(["docker", "version"], env=docker.environment(), check=True, capture_output=True)
         docker.start()

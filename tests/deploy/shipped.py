@@ -40,7 +40,7 @@ def tool(name: str) -> str:
 
 
 def run(*command: str | os.PathLike[str], **options: Any) -> str:
-    """The output of a tool; the test fails with all it said if it does not succeed."""
+    """The output of a tool. If the tool fails, the test fails and shows the output."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=110, **options)
     assert done.returncode == 0, f"{command[0]}: exit code {done.returncode}\n{done.stdout}\n{done.stderr}"
     return str(done.stdout)
@@ -135,13 +135,13 @@ class Stop(NamedTuple):
 
 
 def stop_of_compose(document: Manifest) -> Stop:
-    """Of the service in a compose file."""
+    """The stop times of the service in a compose file."""
     service = document["services"]["supervisor"]
     return _stop("compose.yaml", float(service["stop_grace_period"].removesuffix("s")), service["environment"])
 
 
 def stop_of_manifests(where: str, manifests: list[Manifest]) -> Stop:
-    """Of the pods in rendered manifests, settings looked up as the pod does."""
+    """The stop times of the pods in rendered manifests. Settings are looked up as a pod does it."""
     pod = of_kind(manifests, "Deployment", "supervisor")["spec"]["template"]["spec"]
     [container] = pod["containers"]
     assert container["lifecycle"]["preStop"]["exec"]["command"] == ["supervisor", "drain", "--wait"]

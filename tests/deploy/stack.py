@@ -69,14 +69,14 @@ class Stack:
     # -- the project
 
     def compose(self, *words: str, check: bool = True, timeout_s: float = _PATIENCE_S) -> str:
-        """The output of a `docker compose` command; the test fails with all of it when it does."""
+        """The output of a `docker compose` command. If it fails, the test fails and shows the output."""
         done = self._compose(words, timeout_s)
         if check:
             assert done.returncode == 0, f"compose {' '.join(words)}: {done.returncode}\n{done.stderr}\n{self.tail()}"
         return done.stdout
 
     def refused(self, *words: str) -> str:
-        """What a `docker compose` command says that ends with another exit code than 0."""
+        """The output of a `docker compose` command that must fail."""
         done = self._compose(words, _PATIENCE_S)
         assert done.returncode != 0, f"compose {' '.join(words)} did not fail:\n{done.stderr}"
         return done.stderr
@@ -114,7 +114,7 @@ class Stack:
         self.wait_ready(replicas)
 
     def close(self) -> None:
-        """Away with containers, volumes and networks."""
+        """Remove containers, volumes and networks."""
         self.hang_up()
         self.compose("--profile", "*", "down", "--volumes", "--timeout", "2", check=False)
 
@@ -151,7 +151,7 @@ class Stack:
         return self.compose("exec", "--no-TTY", "supervisor", "supervisor", *words)
 
     def wait_ready(self, count: int) -> None:
-        """Wait until *count* services say of themselves that they are ready."""
+        """Wait until *count* services report that they are ready."""
 
         def ready() -> bool:
             query = (
@@ -180,7 +180,7 @@ class Stack:
             self._conn.close()
 
     def rows(self, sql: str, *params: object) -> list[Row]:
-        """The rows of a statement. On one connection for all, so that a fact of half a second is seen."""
+        """The rows of a statement. All calls share a connection, so polls are quick enough to see short states."""
         if self._conn is None or self._conn.closed or self._conn.broken:
             self._conn = psycopg.connect(self.conninfo(), autocommit=True, row_factory=tuple_row)
         cursor = self._conn.execute(sql, params or None)
@@ -202,7 +202,7 @@ class Stack:
         return dict(found)
 
     def forget(self) -> None:
-        """Away with all jobs; the services go on."""
+        """Delete all jobs. The services keep running."""
         self.rows("truncate supervisor.job, supervisor.history, supervisor.dead_letter")
 
 

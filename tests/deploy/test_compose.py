@@ -1,4 +1,4 @@
-"""compose.yaml and the image in it: up at the first try, stopped without loss, taken over from when killed."""
+"""compose.yaml and its image: they start at the first try, and lose no job when they are stopped or killed."""
 
 import contextlib
 import http.client
@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.timeout(600)  # the first test waits for an engine, images and a build
 
 LARGEST_MB = 260
-"""What the image may weigh, its base included: a step in it is noticed."""
+"""The limit of the image's size, its base included. It catches sudden growth."""
 
 HELD_BY = """
 select count(*)::int
@@ -67,7 +67,7 @@ def get(url: str, **headers: str) -> tuple[int, str]:
 
 
 class Prometheus:
-    """That of the profile `monitoring`."""
+    """The Prometheus of the profile `monitoring`."""
 
     def __init__(self, port: str) -> None:
         self._api = f"http://127.0.0.1:{port}/api/v1"
@@ -322,7 +322,7 @@ def test_a_stop_lets_what_runs_finish_and_leaves_the_rest_untouched(
     ids = stack.enqueue("d.sleep", {"seconds": 4}, count=33)
     wait_until(lambda: stack.statuses(ids) == {"running": 33}, 10.0, "3 run and 30 are claimed")
     begun = time.monotonic()
-    stack.docker("stop", "--timeout", "30", container)  # the engine is told at once; compose takes a moment to
+    stack.docker("stop", "--timeout", "30", container)  # the engine sends the signal at once; compose is slower
     took = timed(begun)
     assert stack.inspect(container)["State"]["ExitCode"] == exit_codes.OK
     assert stack.statuses(ids) == {"done": 3, "queued": 30}
@@ -336,7 +336,7 @@ def test_a_stop_lets_what_runs_finish_and_leaves_the_rest_untouched(
 
 
 def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> None:
-    """Services stop before their database does, and those that are one too many are given their time as well."""
+    """Services stop before their database. Surplus replicas get their grace period too."""
     stack.change(replicas=2, concurrency=10, prefetch=0)
     ids = stack.enqueue("d.sleep", {"seconds": 3}, count=100)
     wait_until(lambda: stack.statuses(ids).get("running", 0) >= 20, 20.0, "both run")
@@ -351,7 +351,7 @@ def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> No
 
 
 def test_a_job_that_takes_all_memory_is_charged_alone_and_the_container_goes_on(stack: Stack) -> None:
-    """The kernel may kill all of a container for one process: the service ends the fat worker before."""
+    """The kernel may kill a whole container because of one process, so the service ends the largest worker first."""
     stack.env["MEMORY"] = "512m"
     try:
         stack.change(replicas=1, processes=2, concurrency=1)

@@ -170,7 +170,7 @@ def test_grafana_is_given_the_prometheus_and_the_dashboards_that_compose_mounts(
 
 
 def test_the_page_of_the_tests_names_tests_that_exist_and_leaves_no_file_out() -> None:
-    """Files of one room (unit/) are found by its name; the others by what they promise."""
+    """Files in unit/ are named after their module. The page must name all others."""
     tests = ROOT / "tests"
     promises = (tests / "README.md").read_text(encoding="utf-8").split("## Behaviours")[1]
     named, file = set(), ""

@@ -70,7 +70,7 @@ def test_each_probe_asks_the_right_question(manifests: list[Manifest]) -> None:
 
 
 def test_the_relay_is_off_until_its_component_turns_it_on() -> None:
-    """Without a broker there is nothing to wait for; with one, relays share the work and one may go."""
+    """No relay runs without a broker. With one, two relays share the work and one of them may be evicted."""
     for overlay in OVERLAYS:
         assert of_kind(kustomized(overlay), "Deployment", RELAY)["spec"]["replicas"] == 0
     manifests = kustomized("small+relay")
@@ -93,7 +93,7 @@ def test_a_relay_is_probed_as_its_page_answers_and_given_the_time_of_its_drain(m
 
 
 def test_argo_cd_migrates_with_what_the_job_needs_and_before_pods_are_counted(manifests: list[Manifest]) -> None:
-    """It applies a wave when all of the wave before is healthy: a job waited for ever for settings of a later one."""
+    """Argo CD applies a wave when the previous one is healthy. A job that needs a later wave would wait for ever."""
     waves = {
         (one["kind"], one["metadata"]["name"]): int(
             one["metadata"].get("annotations", {}).get("argocd.argoproj.io/sync-wave", 0)
@@ -150,7 +150,7 @@ def test_each_variable_that_is_set_is_a_setting(manifests: list[Manifest]) -> No
 
 
 def test_the_grace_of_each_overlay_covers_hook_drain_and_putting_back(manifests: list[Manifest]) -> None:
-    """B07: what the pod is given, what the service is told, and what a drain needs."""
+    """B07: the pod's grace period equals the service's setting and is long enough for a drain."""
     assert list(shipped.stop_of_manifests("rendered", manifests).problems()) == []
 
 
@@ -164,7 +164,7 @@ def test_the_grace_of_the_compose_file_covers_the_drain() -> None:
 
 @pytest.mark.parametrize("overlay", OVERLAYS)
 def test_a_drain_limit_above_the_grace_does_not_pass_the_check(overlay: str, tmp_path: Path) -> None:
-    """B07: whoever raises one of the two alone is told, with the numbers."""
+    """B07: if only the drain limit is raised, the check fails and gives the numbers."""
     shutil.copytree(ROOT / KUBERNETES, tmp_path / "kubernetes")
     place = tmp_path / "kubernetes" / "overlays" / overlay
     settings = place / "settings.env"

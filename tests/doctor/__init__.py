@@ -1,1 +1,1 @@
-"""Each bad condition is made, really; the doctor finds it; what it prints is run as it stands; it is gone."""
+"""Each test creates a bad condition. The doctor must find it, and the printed remedy must cure it."""

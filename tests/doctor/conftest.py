@@ -52,7 +52,7 @@ def setting(server: Server) -> Iterator[Callable[..., None]]:
 
 @pytest.fixture
 def sound(server: Server, setting: Callable[..., None]) -> Server:
-    """The server, with what a crash would need."""
+    """The server, with the settings that make it survive a crash."""
     setting(fsync="on", full_page_writes="on")
     return server
 
@@ -109,7 +109,7 @@ class Patient:
                     conn.execute(command.encode())
 
     def is_cured_of(self, check: str, level: Level, *words: str, **how: Any) -> Finding:
-        """The finding is there; its remedy is run as printed; it is gone."""
+        """Assert the finding, run its remedy as printed, and assert that the finding is gone."""
         finding = self.finds(check, level, *words, **how)
         self.cure(finding)
         self.sees_nothing(check, level, *words, **how)

@@ -1,4 +1,4 @@
-"""What holds jobs back, and nobody may know: each really made, found, cured as printed."""
+"""The doctor finds jobs that are held at gates unnoticed, and its remedies free them."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -103,7 +103,7 @@ def test_keys_without_a_job_and_jobs_that_nobody_lets_in(patient: Patient, servi
 
 
 def test_jobs_that_wait_in_steps_are_neither_late_nor_stuck(patient: Patient) -> None:
-    """For a signal, for a day and for jobs of which one is dead; one of them with a limited key. All for a month."""
+    """Jobs have waited a month: for a signal, for a time, and for jobs of which one is dead. One has a limited key."""
     db, worker = patient.db, Holder(patient.db)
     [later, dead] = enqueue(db, "k", delay=3600, count=2)
     signal = gated(worker.conn, concurrency=("tenant", 1))

@@ -1,4 +1,4 @@
-"""What lies in the queue and should not: really made, found, cured by what is printed: a supervisor that runs."""
+"""The doctor finds jobs that are stuck in the queue. The remedy is usually to run a supervisor."""
 
 from collections.abc import Callable
 
@@ -43,7 +43,7 @@ def test_queues_that_these_settings_leave_to_others(patient: Patient, service: S
 
 @pytest.mark.parametrize("fate", ["unknown", "ended", "lapsed"])
 def test_jobs_and_leases_of_workers_that_are_gone(patient: Patient, service: Start, fate: str) -> None:
-    """The row of a worker deleted by hand, a session that ended with a job, a lease that nobody has reaped."""
+    """Three cases: a worker's row was deleted, a session ended while it held a job, an expired lease was not reaped."""
     db = patient.db
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
     enqueue(db.connect(), kind="t.noop")
@@ -106,7 +106,7 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
 
 
 def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
-    """Before any worker has met them, by the handlers of these settings; after that by what workers put back."""
+    """The doctor finds unknown kinds from the configured handlers, and later from the jobs that workers put back."""
     db, known = patient.db, frozenset({"t.noop"})
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
     conn = db.connect()
@@ -115,7 +115,7 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     finding = patient.finds("kinds", WARNING, "jobs of kind of tomorrow wait", kinds=known)
     assert "SUPERVISOR_HANDLERS" in finding.remedy
     patient.sees_nothing("kinds", WARNING, kinds=known | {"of tomorrow"})
-    patient.sees_nothing("kinds", WARNING)  # what these settings know was not asked
+    patient.sees_nothing("kinds", WARNING)  # the doctor was given no list of kinds
     enqueue(conn, kind="of another release")
     service()
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)

@@ -1,4 +1,4 @@
-"""The server and the way to it: each condition really made, found, cured as printed."""
+"""The doctor finds faults of the server and of the connection to it, and its remedies cure them."""
 
 import os
 from collections.abc import Callable
@@ -67,7 +67,7 @@ def test_a_database_that_cannot_hold_any_text(server: Server, encoding: str, wor
 
 
 def test_behind_a_pooler(patient: Patient) -> None:
-    """It is seen, notifications do not come through, and a role's own settings count then."""
+    """The doctor detects the pooler and the lost notifications. Behind a pooler, the role's own settings apply."""
     db = patient.db
     with PgBouncer(db.server) as pooler:
         behind = Patient(db, pooler.conninfo(db.name))
@@ -158,7 +158,7 @@ def test_transaction_ids_that_are_not_frozen(db: Database, patient: Patient, set
 
 
 def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> None:
-    """As it is behind an address that names the wrong host after a failover."""
+    """After a failover, an address may still name the host that is now a standby."""
     with Replicas() as pair:
         report = Patient(patient.db, f"postgresql://postgres@127.0.0.1:{pair.ports[1]}/postgres").ask()
         [found] = matching(report, "version", PROBLEM, "is a standby and takes no writes")
@@ -166,7 +166,7 @@ def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> 
 
 
 def test_who_may_not_see_others_sessions_is_told_so(db: Database, patient: Patient) -> None:
-    """And once it may, it sees who holds vacuum back."""
+    """After the remedy, the role sees which session holds vacuum back."""
     limits = Thresholds(long_s=0.0)
     with psycopg.connect(db.server.superuser_conninfo(db.name, application_name="backup")) as other:
         other.execute("create table held (n int)")

@@ -1,4 +1,4 @@
-"""The schema and what keeps its tables small: each condition really made, found, cured as printed."""
+"""The doctor finds faults of the schema and of its maintenance, and its remedies cure them."""
 
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -86,7 +86,7 @@ def test_an_older_schema_a_newer_one_and_functions_of_another_build(patient: Pat
 
 @pytest.mark.pg("15", "16", "18", differs=True)
 def test_rights_that_the_role_lacks(db: Database, roles: Roles) -> None:
-    """A login that was forgotten, a right that was taken away; each remedy makes it whole."""
+    """First a login lacks its role, then the role lacks rights. The remedy cures both."""
     patient = Patient(db, roles.login())
     finding = patient.finds("rights", PROBLEM, "usage on schema supervisor")
     grant, again = commands(finding.remedy)
@@ -120,7 +120,7 @@ def test_rights_where_no_roles_were_ever_made(patient: Patient) -> None:
 
 @pytest.mark.parametrize("purpose", ["operator", "reader", "producer"])
 def test_other_roles_can_be_examined_too(db: Database, roles: Roles, purpose: str) -> None:
-    """What they may not look at is said and is no end."""
+    """A check that the role may not run becomes a note, and the other checks still run."""
     patient = Patient(db, roles.login(purpose))
     report = patient.ask(purpose=purpose)
     assert matching(report, "rights", OK, f"has the rights of the {purpose} role")
@@ -283,7 +283,7 @@ def test_days_of_the_history_that_nobody_has_made(patient: Patient) -> None:
 
 @pytest.mark.pg("15", "18")
 def test_finished_jobs_that_lie_in_no_day(patient: Patient) -> None:
-    """They keep their day from being made, until they are moved as printed."""
+    """Their day's partition cannot be created until the remedy has moved them."""
     db = patient.db
     db.execute(f"drop table supervisor.history_{today()}")
     db.execute(

@@ -1,4 +1,4 @@
-"""Each service has a run directory of its own, whose files can be looked at, and shows its figures often."""
+"""Each service has its own run directory, which tests can inspect, and refreshes its figures often."""
 
 import itertools
 from collections.abc import Callable

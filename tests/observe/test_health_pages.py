@@ -1,4 +1,4 @@
-"""B44: the database is away; the platform is told so, nobody is restarted, and what is shown does not lie."""
+"""B44: while the database is away, the service is not ready, restarts no worker and shows no stale figures."""
 
 import json
 import signal
@@ -37,7 +37,7 @@ def tallied(db: Database, event: str) -> int:
 
 
 def checked(**environment: str) -> tuple[int, str]:
-    """The exit code and the words of the image's HEALTHCHECK."""
+    """The exit code and the output of the image's HEALTHCHECK."""
     look = [sys.executable, "-IS", str(ROOT / "deploy/docker/livez.py")]
     done = subprocess.run(look, env=environment, capture_output=True, text=True, timeout=30)
     assert not done.stderr
@@ -47,7 +47,7 @@ def checked(**environment: str) -> tuple[int, str]:
 def test_a_container_is_healthy_at_each_value_that_its_port_may_have(
     db: Database, service: Start, tmp_path: Path
 ) -> None:
-    """`off` and `auto` were taken for numbers: the container was unhealthy for ever."""
+    """If the check read `off` or `auto` as a number, the container would be unhealthy for ever."""
     assert checked(SUPERVISOR_HEALTH_PORT="off")[0] == 0
     found = {"SUPERVISOR_HEALTH_PORT": "auto", "SUPERVISOR_RUN_DIR": str(tmp_path)}
     code, said = checked(**found)
@@ -139,7 +139,7 @@ def test_a_pool_that_is_used_up_takes_neither_readiness_nor_the_figures(db: Data
 
 
 def test_what_ended_before_a_stop_is_in_the_tally_after_it(db: Database, service: Start) -> None:
-    """The timer is far from its time: the last write is made at the end."""
+    """The periodic write is an hour away, so only the write at the stop can store the counts."""
     one = service(handlers=MODULES, processes=2, watch_every_s=3600)
     enqueue(db.connect(), "o.unlike", {"text": "x"})
     enqueue(db.connect(), "o.order", queue="orders")

@@ -1,4 +1,4 @@
-"""B43: whatever jobs bring, the page does not grow with it."""
+"""B43: the metrics page does not grow with the names, keys and errors of jobs."""
 
 import re
 from collections.abc import Callable
@@ -36,7 +36,7 @@ def test_names_keys_errors_and_restarts_make_no_series(
     def restarts() -> float:
         return one.metric("supervisor_restarts_total")
 
-    # A little of everything first: what is new is new to the page, not to the names.
+    # Run a few jobs of each sort first, so that only new names could add series later.
     proc.kill(one.worker_pids()[0])
     wait_until(lambda: restarts() == 1, 10, "a worker was replaced")
     one.wait_workers(2)
@@ -60,7 +60,7 @@ def test_names_keys_errors_and_restarts_make_no_series(
                 for n in range(start, min(start + 1000, JOBS))
             ],
         )
-    # As anybody may: straight into the table.
+    # Any client may insert straight into the table.
     conn.execute(
         "insert into supervisor.job (kind, queue) select 'stranger.' || n, 'queue ' || n from generate_series(1, %s) n",
         [NAMES],

@@ -1,4 +1,4 @@
-"""Readiness answers for each part that jobs need: green means that jobs can run."""
+"""Readiness covers each part that jobs need: ready means that jobs can run."""
 
 import json
 import signal
@@ -19,7 +19,7 @@ SOON_S = 40  # limits are 10 s and 15 s
 
 
 def reasons(service: Service) -> list[str]:
-    """Why it is not ready; liveness holds in any case."""
+    """Why the service is not ready. Also asserts that it is alive."""
     assert service.get("/livez")[0] == 200
     status, page = service.get("/readyz")
     answer: dict[str, Any] = json.loads(page)
@@ -39,7 +39,7 @@ def wait_well(service: Service) -> None:
 
 @pytest.mark.timeout(120)
 def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> None:
-    """The database answers other statements, and no job can be claimed: once it was green all the while."""
+    """No job can be claimed, although the database answers other statements."""
     one = service(handlers=MODULES, processes=2, health_port="auto")
     assert reasons(one) == []
     holder = db.connect(autocommit=False)
@@ -98,7 +98,7 @@ def test_a_reaper_that_fails_each_round_takes_readiness(db: Database, service: S
 
 
 def test_a_history_that_cannot_be_dropped_is_no_failure_to_reap(db: Database, service: Start) -> None:
-    """Old partitions stay, which is said and counted; lost workers' jobs are taken back, and the service is ready."""
+    """Old partitions stay, which is logged and counted. Jobs of lost workers are still reaped: the service is ready."""
     db.execute("alter function supervisor.drop_partitions(interval) rename to drop_elsewhere")
     one = service(handlers=MODULES, processes=1, health_port="auto")
     wait_until(lambda: one.metric("supervisor_errors_total", where="retention") >= 1, SOON_S, "it is counted")

@@ -1,4 +1,4 @@
-"""What is counted is what happened: a known set of jobs, and every number they leave."""
+"""A known set of jobs runs, and each metric must match what happened."""
 
 import re
 from collections.abc import Callable
@@ -25,7 +25,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     enqueue(conn, "o.unlike", {"text": "x"})
     enqueue(conn, "t.effect", {"note": 1})  # its payload fits nothing
     db.wait_for("select count(*) from supervisor.job", 0, 20)
-    # Samples come a quarter of a second later; of a worker that dies meanwhile they do not come.
+    # Samples are written a quarter of a second later. They are lost if the worker dies before that.
     wait_until(lambda: one.metric("supervisor_job_wait_seconds_count", kind="o.order") == 40, 5, "waits are written")
     wait_until(lambda: one.metric("supervisor_ack_batch_sum") == 40 + 3, 5, "batches are written")
     crash = enqueue(conn, "t.exit", max_crashes=2).id
@@ -42,7 +42,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     assert (jobs("t.exit", "crashed"), jobs("t.exit", "dead")) == (1, 1)
     total = 40 + 3 * 3 + 2 * 2 + 1 + 1 + 2
     assert one.metric("supervisor_jobs_total") == total
-    # Deaths of the process are no ends of a handler's run: they have no time in it.
+    # A run that ends with the death of its process records no duration.
     assert one.metric("supervisor_job_run_seconds_count") == total - 2
     assert one.metric("supervisor_job_run_seconds_count", kind="o.order", queue="orders") == 40
     assert one.metric("supervisor_retries_total", kind="t.fail", queue="default") == 3 * 2 + 2
@@ -98,14 +98,14 @@ def test_jobs_taken_from_a_lost_holder_are_counted(db: Database, service: Start)
 
 
 def test_a_first_death_is_an_increase_of_what_was_shown_before(db: Database, service: Start) -> None:
-    """Prometheus sees none in a series that begins at 1: the alert on dead jobs was silent."""
+    """Prometheus sees no increase in a series that begins at 1, so the alert on dead jobs would stay silent."""
     one = service(handlers=MODULES, queues="default,orders", processes=1, retry_base_s=3600)
 
     def zeros() -> set[str]:
         page = one.get("/metrics")[1]
         return set(re.findall(r'^supervisor_jobs_total\{(.*outcome="dead".*)\} 0\.0$', page, re.MULTILINE))
 
-    # The kind of jobs whose worker was lost with its machine is other.
+    # Jobs whose worker was lost with its machine are counted under the kind "other".
     wanted = {f'kind="other",outcome="dead",queue="{queue}"' for queue in ("default", "orders", "other")}
     wait_until(lambda: wanted | {'kind="t.fail",outcome="dead",queue="default"'} <= zeros(), 10, "zeros are shown")
     enqueue(db.connect(), "t.fail", queue="orders")

@@ -49,7 +49,7 @@ def filled_in(expression: str) -> str:
 
 
 class Trouble(threading.Thread):
-    """Once a second jobs that are done, retried, dead, crashing, unknown, scheduled, long; events, good and bad."""
+    """Each second, adds jobs with every kind of outcome, and good and bad events."""
 
     def __init__(self, db: Database, service: Service) -> None:
         super().__init__(name="trouble", daemon=True)
@@ -163,7 +163,7 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
 
         wait_until(fired, 20, "what happened raises its alerts")
 
-        # And every metric that is described exists, no other of ours does.
+        # The service has exactly the metrics that are described.
         names = {name for name in prometheus.api("label/__name__/values") if name.startswith("supervisor_")}
         assert names == set(described())
         assert set(prometheus.api("label/__name__/values")) >= OF_THE_CLIENT | {"shop_orders_total", "shop_open"}

@@ -1,4 +1,4 @@
-"""B42: workers come and go by hundreds, half of them killed; files stay few, pages quick, and no count is lost."""
+"""B42: hundreds of workers are replaced, half of them after kills. Files stay few, pages quick and counts exact."""
 
 import random
 import statistics

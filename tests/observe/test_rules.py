@@ -31,7 +31,7 @@ def panels() -> list[dict[str, Any]]:
 
 
 def expressions() -> list[str]:
-    """All there are, of alerts and panels."""
+    """The expressions of all alerts and panels."""
     return [rule["expr"] for rule in alerts()] + [target["expr"] for one in panels() for target in one["targets"]]
 
 
@@ -94,11 +94,11 @@ def test_every_name_and_label_in_use_exists() -> None:
 
 
 def test_every_metric_is_on_the_dashboard() -> None:
-    """A number that nobody sees is of no use: where one is left out of it, say why here."""
+    """If a metric is left out of the dashboard on purpose, give the reason here."""
     shown = " ".join(target["expr"] for one in panels() for target in one["targets"])
     missing = {name for name in described() if name not in shown}
     assert {name.removesuffix("_bucket").removesuffix("_count").removesuffix("_sum") for name in missing} <= {
-        # Of histograms the buckets or the sums are enough.
+        # For a histogram, either the buckets or the sums are enough.
         one.name
         for one in Metrics().described
         if one.type == "histogram"
@@ -106,7 +106,7 @@ def test_every_metric_is_on_the_dashboard() -> None:
 
 
 def test_the_dashboard_offers_whatever_is_scraped_relays_and_consumers_too() -> None:
-    """Their page has nothing that speaks of a supervisor (supervisor/outbox/standalone.py)."""
+    """Relays and consumers lack the metrics that describe a supervisor (supervisor/outbox/standalone.py)."""
     asked = {one["name"]: one["definition"] for one in json.loads(DASHBOARD.read_text())["templating"]["list"][1:]}
     assert asked["job"] == "label_values(supervisor_build_info, job)"
     assert asked["instance"] == 'label_values(supervisor_build_info{job="$job"}, instance)'

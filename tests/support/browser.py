@@ -40,7 +40,7 @@ class Browser:
         self.driver.get(address)
 
     def fresh(self) -> None:
-        """As if it had just been started: nothing of an earlier test is left."""
+        """Remove what an earlier test has left."""
         self.driver.get("about:blank")
         self.driver.execute_cdp_cmd("Network.clearBrowserCookies", {})
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})

@@ -87,7 +87,7 @@ class Dashboard:
         return self._process.pid
 
     def close(self) -> int:
-        """Stop it as a platform does; its exit code."""
+        """Stop it as a platform does. Returns its exit code."""
         self.client.close()
         assert self._process is not None
         self._process.terminate()

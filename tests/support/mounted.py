@@ -1,4 +1,4 @@
-"""An application of somebody else's with the dashboard mounted in it, for tests; run by uvicorn as its own server.
+"""An application with the dashboard mounted in it. Tests run it with uvicorn.
 
 MOUNT    the path it is mounted at
 GUARDED  1: the application has checked who asks

@@ -72,7 +72,7 @@ class Prometheus:
             return False
 
     def query(self, expression: str) -> list[dict[str, Any]]:
-        """The samples of an instant query; fails with Prometheus' words if it is not one."""
+        """The samples of an instant query. An invalid query fails with Prometheus' error."""
         url = f"http://127.0.0.1:{self._port}/api/v1/query?{urlencode({'query': expression})}"
         try:
             with urlopen(url, timeout=30) as answer:

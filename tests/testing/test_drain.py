@@ -360,7 +360,7 @@ async def test_asyncpg(open_async: Async, shop: Database) -> None:
 def test_jobs_at_gates_run_when_they_may_and_no_rate_is_waited_for(
     conn: psycopg.Connection[Any], shop: Database
 ) -> None:
-    """In their order, one after the other, after their parents; a retry holds its key, and what comes later waits."""
+    """Jobs run in order, one at a time, after their parents. A job keeps its key while it waits for a retry."""
     ran: list[int] = []
 
     @handler("d.gated")

@@ -1,4 +1,4 @@
-"""supervisor.testing.assert_enqueued: what the caller's transaction sees, and words that help."""
+"""supervisor.testing.assert_enqueued: it sees the caller's transaction, and fails with a helpful message."""
 
 import uuid
 from datetime import UTC, datetime

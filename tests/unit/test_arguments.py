@@ -131,7 +131,7 @@ TYPES: dict[str, tuple[Any, st.SearchStrategy[Any]]] = {
 
 
 def same(one: Any, other: Any) -> bool:
-    """Equal, and of one type; in an hour that a clock change repeats no two zones are equal, so their texts count."""
+    """Equal and of the same type. Times compare as text, because in a repeated hour no two zones are equal."""
     if isinstance(one, Point) and isinstance(other, Point):
         return (one.x, one.tags) == (other.x, other.tags) and same(one.at, other.at)
     if isinstance(one, datetime) and isinstance(other, datetime):
@@ -146,7 +146,7 @@ def sent_and_received(annotation: Any, value: Any) -> Any:
 
     take.__annotations__["value"] = annotation
     taking = handler("take")(take)
-    stored = json.dumps(json.loads(taking.encode(value)))  # as the database gives it back: another text of the same
+    stored = json.dumps(json.loads(taking.encode(value)))  # the database returns the same value as another text
     return taking.bind(stored)["value"]
 
 
@@ -170,7 +170,7 @@ def test_every_usual_type_arrives_as_it_was_given(name: str) -> None:
 @settings(max_examples=200, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(st.lists(st.sampled_from(list(TYPES)), min_size=2, max_size=3, unique=True), st.data())
 def test_of_any_union_no_other_value_than_the_given_arrives(members: list[str], data: st.DataObject) -> None:
-    """Of some unions no text tells which member is meant: such a value is refused, not changed."""
+    """For some unions, JSON does not show which member is meant. Such a value is refused, not changed."""
     union: Any = TYPES[members[0]][0]
     for name in members[1:]:
         union = union | TYPES[name][0]

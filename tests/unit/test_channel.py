@@ -1,4 +1,4 @@
-"""The channel: nobody waits, nothing grows, nothing that counts is lost. Each test runs on asyncio and on uvloop."""
+"""The channel never blocks, stays bounded and loses no important message. Each test runs on asyncio and on uvloop."""
 
 import asyncio
 import contextlib
@@ -100,7 +100,7 @@ def test_messages_arrive_in_order_both_ways(run: Run) -> None:
 
 
 def test_two_hundred_thousand_wakes_to_a_reader_that_does_not_read(run: Run) -> None:
-    """A pipe per worker, filled by wakes, once stopped the whole supervisor."""
+    """A worker that does not read its wakes must not block the supervisor or fill its memory."""
 
     async def main() -> None:
         ends = Ends(listen=False)
@@ -143,7 +143,7 @@ def fill(ends: Ends) -> None:
 
 
 def test_control_goes_before_lanes_and_lanes_before_the_wake(run: Run) -> None:
-    """As packets, since a reader sorts the wakes of one turn to the end itself."""
+    """The test reads raw packets, because a reader would itself move the wakes to the end."""
 
     async def main() -> None:
         ends = Ends(listen=False)
@@ -313,7 +313,7 @@ def test_flush_waits_for_the_kernel_to_take_all(run: Run) -> None:
 
 
 def test_last_words_are_heard_before_the_eof_though_the_dead_left_mail_unread(run: Run) -> None:
-    """The kernel tells a reset first if the dead one had unread messages; taken for the end, it lost `Drained`."""
+    """If the dead peer had unread messages, the kernel reports a reset first. `Drained` must still be read after it."""
 
     async def main() -> None:
         ends = Ends(listen=False)

@@ -70,7 +70,7 @@ def test_a_death_the_parent_caused_charges_nobody(caused: str) -> None:
 
 
 def test_a_fault_of_the_worker_charges_only_what_repeats_it_alone() -> None:
-    """A handler that breaks the worker's own code once came back for ever, uncharged."""
+    """Without a charge, a handler that breaks the worker's own code would be retried for ever."""
     fault = Death("worker 1 (pid 7): it failed by itself (exit code 70)", "fault")
     assert events(after(fault, entry(1, Phase.STARTED), entry(2, Phase.CLAIMED))) == {1: "suspect", 2: "released"}
     together = after(fault, entry(1, Phase.STARTED, suspect=True), entry(2, Phase.STARTED))
@@ -146,7 +146,7 @@ def test_a_kill_marks_the_run_that_it_is_for(cancelled: bool) -> None:
 
 
 def test_two_runs_of_one_job_are_one_culprit() -> None:
-    """The one whose lease was lost is stale: what is said of it changes nothing."""
+    """The run that lost its lease is stale, so its verdict changes nothing."""
     board = Scoreboard.create(8)
     for token in (1, 2):
         board.start(board.claim(7, token, "k"))

@@ -1,4 +1,4 @@
-"""Cron entries by a fake clock: what a listing says comes, comes; where clocks change, exactly once.
+"""Cron entries on a fake clock: each listed tick fires exactly once, also when clocks change.
 
 The brute force below walks through time second by second or minute by minute and reads the wall clock: it
 shares nothing with the code but the zone data.
@@ -128,7 +128,7 @@ def test_entries_of_every_hour_go_by_elapsed_time() -> None:
     "cron", ["* * * * *", "7 * * * *", "*/20 * * * 0", "30 0-23 * * *", "30 2 * * *", "5,35 1-2 * * *"]
 )
 def test_ticks_are_those_that_a_look_at_each_minute_finds(zone: str, first: str, days: int, cron: str) -> None:
-    """By elapsed time: each minute whose wall clock fits. By the wall: each that fits, at its first moment."""
+    """Hourly entries tick in each minute that matches. Others tick when the wall clock first reaches their time."""
     there = ZoneInfo(zone)
     start = datetime.fromisoformat(first).replace(tzinfo=there).astimezone(UTC)
     end = start + timedelta(days=days)
@@ -211,7 +211,7 @@ def test_of_missed_ticks_the_newest_are_fired(most: int, late_s: float, fired: i
 
 
 def test_ten_minutes_of_an_entry_of_each_second() -> None:
-    """B32: with the default one late run, then the normal rhythm; with n at most n; skip none but the one just due."""
+    """B32: by default one missed tick runs late. A limit of n runs at most n. With skip, only the due tick runs."""
     first, now = at("2026-01-01T00:00"), at("2026-01-01T00:10:00.5")
     table = Timetable("* * * * * *")
     following = at("2026-01-01T00:10:01")

@@ -97,7 +97,7 @@ def claimed(job_id: int, kind: str = "x.wait", **changed: Any) -> ClaimedJob:
 
 
 async def test_a_run_cancelled_before_its_first_step_comes_back(board: Scoreboard) -> None:
-    """It once kept its slot for good: a task that is cancelled so early never runs a line of its coroutine."""
+    """A task that is cancelled this early never runs a line of its coroutine. Its slot must still be freed."""
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(1)])
@@ -186,8 +186,10 @@ threads_ran: list[int] = []
 async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
     board: Scoreboard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It once was put down as failed, stayed queued for a thread, and ran when there was one: beside its second run,
-    and its end was written over another job's on the scoreboard."""
+    """A job that is recorded as failed must not stay queued for a thread.
+
+    It would run beside its second run, and overwrite another job's entry on the scoreboard.
+    """
 
     def refused(_: object) -> None:
         raise RuntimeError("can't start new thread")
@@ -213,7 +215,7 @@ async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
 async def test_what_fails_at_a_start_fails_before_the_handler_is_called(
     board: Scoreboard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It once came after the call had been handed to a thread: the job was put down as failed while it ran."""
+    """An error after the call was handed to a thread would record the job as failed while it runs."""
 
     def refused(*_: object) -> None:
         raise OSError("no space left on device")
@@ -232,7 +234,7 @@ async def test_what_fails_at_a_start_fails_before_the_handler_is_called(
 
 
 async def test_jobs_of_limited_queues_start_first_and_are_no_more_than_there_are_hands(board: Scoreboard) -> None:
-    """Such a job has a place that others wait for from its claim on: none is to wait in a backlog."""
+    """Such a job holds a permit from its claim on, so it must not wait in a backlog."""
     back = Returned()
     slots = executor(board, back, slots=3)
     assert slots.limited_room() == 3
@@ -307,16 +309,16 @@ gates = {1: threading.Event(), 2: threading.Event()}
 
 @handler("x.until")
 def until(job: Job) -> None:
-    """A plain handler that does not look whether it was told to stop."""
+    """A plain handler that ignores requests to stop."""
     gates[job.token].wait(20)
 
 
 async def test_the_second_run_of_a_job_is_held_until_it_ends(board: Scoreboard) -> None:
-    """A worker ran a job again beside its first run, whose lease was lost, and forgot it when the first ended."""
+    """A worker runs a job beside its own first run, whose lease is lost. The second run must outlive the first."""
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(1, "x.until", token=1)])
-    slots.forget(slots.held())  # its lease has passed: told to stop, and runs on in its thread
+    slots.forget(slots.held())  # its lease has expired, but its thread runs on
     slots.take([claimed(1, "x.until", token=2)])
     try:
         gates[1].set()
@@ -336,7 +338,7 @@ async def test_the_second_run_of_a_job_is_held_until_it_ends(board: Scoreboard) 
 async def test_a_run_whose_end_cannot_be_noted_comes_back(
     board: Scoreboard, monkeypatch: pytest.MonkeyPatch, kind: str, failures: int
 ) -> None:
-    """Without memory for a few bytes on the scoreboard its job stayed running for ever, and its slot taken."""
+    """If a write to the scoreboard fails for lack of memory, the job must still end and free its slot."""
     real, asked = Scoreboard.return_, []
 
     def short_of_memory(self: Scoreboard, *told: Any) -> None:
@@ -392,7 +394,7 @@ async def decorated_long() -> None:
 
 
 async def test_an_async_handler_behind_a_plain_decorator_runs_to_its_end(board: Scoreboard) -> None:
-    """What it gave back was thrown away, and the job put down as done."""
+    """If the returned value were discarded, the job would be recorded as done without having run."""
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(41, "x.decorated"), claimed(42, "x.decorated_long")])
@@ -422,7 +424,7 @@ async def test_a_job_is_killed_after_what_its_handler_or_the_service_says(
 
 
 async def test_what_the_parent_has_withdrawn_does_not_start(board: Scoreboard) -> None:
-    """It gives back what a blocked worker has not started; the worker finds out when it goes on."""
+    """The parent takes back the jobs that a blocked worker has not started. The worker finds out when it resumes."""
     sink = Returned()
     slots = executor(board, sink, slots=1)
     slots.take([claimed(1, "x.short"), claimed(2, "x.short"), claimed(3, "x.short")])

@@ -317,7 +317,7 @@ async def test_a_name_with_one_private_address_is_refused(receiver: Receiver, mo
 
 
 async def test_the_checked_address_is_the_one_connected_to(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A name that resolves to something else at the second question changes nothing."""
+    """A name that resolves to another address at the second lookup changes nothing."""
     asked = resolve_to(monkeypatch, "127.0.0.1")
     await send(receiver, f"http://hook.example:{receiver.server.server_port}/x")
     [(path, headers, _)] = receiver.requests

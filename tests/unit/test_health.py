@@ -81,7 +81,7 @@ def test_live_means_that_the_loop_turned_lately(served: Served) -> None:
 
 
 def test_a_database_that_is_away_takes_readiness_and_not_life(served: Served) -> None:
-    """A restart would not bring it back; it would lose the work in hand."""
+    """A restart would not bring the database back, and would interrupt the running jobs."""
     served.state.set_state(ServiceState.READY)
     served.state.set_workers(ready=2, total=2)
     assert served.get("/readyz")[0] == 200

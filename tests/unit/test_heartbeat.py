@@ -1,4 +1,4 @@
-"""A beat that failed is soon made again: until the row is there, producers send no wake-ups."""
+"""A failed heartbeat is retried soon, because producers send no wake-ups until its row exists."""
 
 import asyncio
 import time
@@ -30,7 +30,7 @@ class Cut:
 
 
 async def test_a_beat_that_failed_is_soon_made_again() -> None:
-    """A service that was restarted with its database once stayed without wake-ups for a whole period."""
+    """Otherwise a service that restarts with its database would get no wake-ups for a whole period."""
     link, health = Cut(3), HealthState()
     heartbeat = Heartbeat(
         link, Settings(lease_s=3600, renew_every_s=1000), 7,

@@ -247,7 +247,7 @@ async def test_middleware_wraps_each_run(which, two_layers) -> None:
         assert (ran.event, ran.reason, ran.error) == ("dead", "cancel", "Cancel: no use")
         assert two_layers[3:] == ["outer", name, "inner sees bad", "outer ends"]
 
-        ran = await runs("key")  # it is not for a middleware to make a success of it
+        ran = await runs("key")  # middleware cannot turn it into a success
         assert (ran.event, ran.reason) == ("failed", "error")
         assert ran.error.startswith("KeyError")
 

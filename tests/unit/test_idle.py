@@ -1,4 +1,4 @@
-"""At rest the long waits; a sign of work ends them."""
+"""An idle service uses long waits. A sign of work ends them."""
 
 import asyncio
 from collections.abc import Callable

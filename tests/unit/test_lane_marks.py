@@ -104,7 +104,7 @@ def test_a_restart_begins_again_at_the_published_mark() -> None:
 
 
 def test_marks_go_back_with_a_published_one_and_when_a_kind_is_no_longer_foreign() -> None:
-    """At once, and though the answer of a claim comes later that was under way."""
+    """It takes effect at once, even if a claim that was under way answers later."""
     marks = LaneMarks({"*": 1})
     marks.leave_to_others(("theirs", "also theirs"))
     marks.publish([(A, at(100))])
@@ -173,7 +173,7 @@ def test_a_lane_that_is_not_read_follows_its_published_mark() -> None:
     marks.learn([A, C], answer({0: at(900)}, short=False), 0.0)
     marks.publish([(A, at(100)), (C, at(100))])
     assert where(marks) == {A: at(900), C: at(100)}
-    # Told to look back: a mark that was read off before that is not to be trusted, the one after it is.
+    # After a set-back, a mark that was read earlier is ignored. One that is read later counts.
     marks.set_back(C, at(500).at)
     marks.publish([(C, at(600))])
     assert dict(zip(*marks.plan()[:2], strict=True))[C] == at(100)

@@ -1,4 +1,4 @@
-"""How long a part has tried in vain: what readiness answers by."""
+"""How long a part has tried without success. Readiness depends on it."""
 
 import pytest
 
@@ -38,7 +38,7 @@ def test_a_round_without_an_end_is_late(parts: Lateness, clock: Clock) -> None:
 
 
 def test_failures_count_from_the_first_try_and_not_one_alone(parts: Lateness, clock: Clock) -> None:
-    """The next try may be an hour away, where that is how often it is wanted."""
+    """For a part that runs hourly, the next try is an hour away."""
     for late in (False, True):
         with pytest.raises(ValueError), parts.round("reap"):
             raise ValueError

@@ -1,4 +1,4 @@
-"""Whether a supervisor and all of its workers are gone: for certain, or no."""
+"""Whether a supervisor and all its workers are gone. In doubt, the answer is no."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What is said of listening: a pooler in between is said once, and then ever more rarely."""
+"""The warning that a pooler blocks LISTEN is logged at once, and then at growing intervals."""
 
 import pytest
 import structlog
@@ -45,7 +45,7 @@ def said_in(listening: ListenStatus, clock: Clock, hours: float) -> int:
 
 
 def test_a_pooler_is_named_once_and_then_ever_more_rarely(listening: ListenStatus, clock: Clock) -> None:
-    """Once it was a warning each minute, for as long as the service ran."""
+    """The self-test fails each minute, but must not warn each minute."""
     assert said_in(listening, clock, 0.15) == 1
     assert said_in(listening, clock, 24) <= 8
     assert 4 <= said_in(listening, clock, 7 * 24) <= 8

@@ -172,7 +172,7 @@ def test_values_that_cannot_be_written_do_not_raise(pipe: Pipe) -> None:
 
 
 def test_a_reader_that_stops_costs_lines_and_never_time(pipe: Pipe) -> None:
-    """Writing to the full pipe itself once stopped the whole service."""
+    """A direct write to the full pipe would block the whole service."""
     log.configure("json", stream=pipe.stream)
     logger = log.get_logger("x")
     began = time.monotonic()
@@ -309,7 +309,7 @@ def test_repeats_that_stop_still_owe_their_number() -> None:
 def test_a_line_for_which_no_thread_can_be_started_hurts_nobody_and_comes_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It once raised in whoever logged, which lost that one's work; and the writer was never started again."""
+    """The error must not reach the code that logs, and the writer must be started again."""
     reading, writing = os.pipe()
     writer = LogWriter(writing)
 

@@ -1,4 +1,4 @@
-"""Answers for assistants: never longer than allowed, and what is missing is said."""
+"""MCP answers stay within their limit and name what they leave out."""
 
 import json
 

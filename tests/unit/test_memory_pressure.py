@@ -120,7 +120,7 @@ def test_the_worker_that_has_grown_most_is_ended_before_the_limit(
 def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
     tmp_path: Path, workers: Callable[..., Worker]
 ) -> None:
-    """The kernel shows no size for such a process, but the group still counts it. The neighbour's job was charged."""
+    """The kernel shows no size for such a process, but the group still counts it. Its neighbour must not be charged."""
     thin, fat = workers(40), workers(120)
     one = watch(group(tmp_path, limit_mb=512, used_mb=482), thin, fat)
     one.look()

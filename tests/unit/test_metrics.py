@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Where others count; this process only reads."""
+    """Other processes write their metrics here. This process only reads them."""
     return tmp_path
 
 
@@ -172,7 +172,7 @@ def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Pat
     assert scrapes > 5
 
     seen = page(directory)
-    # A kill between counting and telling us leaves at most one untold per killed worker.
+    # Each killed worker may have counted once more than it reported.
     assert real <= seen["supervisor_claims_total"] <= real + 30
     assert 0 <= seen['shop_mails_total{"lang": "en"}'] - seen["supervisor_claims_total"] <= 30
     assert seen["shop_build"] == 1
@@ -186,7 +186,7 @@ def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Pat
 
 
 def test_numbers_of_processes_that_handlers_fork_do_not_disturb_the_slot(directory: Path) -> None:
-    """Two writers of one file made counters fall."""
+    """With two writers of one file, counters could fall."""
     python(
         """
 import os, sys

@@ -1,4 +1,4 @@
-"""Who acts on which notification. The objects behind are stand-ins that note what they were told."""
+"""Which part acts on which notification. The parts are stand-ins that record their calls."""
 
 import json
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Too many notifications: looked instead, for a while, and longer each time."""
+"""In a flood of notifications the service polls for a while instead, and longer each time."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ from supervisor.runtime.notify_throttle import (
 )
 from tests.support.waiting import wait_until_async
 
-LOOK_S = 0.25  # what passes from look to look, as far as this clock says
+LOOK_S = 0.25  # the time between two looks on this clock
 
 
 class Clock:

@@ -164,7 +164,7 @@ def test_a_hot_key_does_not_fill_the_hand() -> None:
 
 
 def test_what_a_look_brings_from_behind_a_key_that_was_set_back_meanwhile_waits_for_the_next() -> None:
-    """Its rows lie behind what was skipped and is to be read again: sent now, they would be before it."""
+    """Its rows come after skipped rows that will be read again. If they were sent now, they would overtake those."""
     world = World()
     world.rows |= dict.fromkeys(range(MOST_OF_A_KEY + 10), "a")
     world.look()
@@ -195,7 +195,7 @@ def test_a_lost_part_gives_everything_back() -> None:
 
 
 async def test_an_event_refused_after_its_part_was_lost_and_led_again_is_not_overtaken() -> None:
-    """The refusal is the former lead's: the event is still in the outbox, and the look that is on its way has it."""
+    """The refusal belongs to the former lead. The event is still in the outbox, and the read under way returns it."""
     world = World()
     writer = Writer(cast("Any", None), cast("Any", None), world.book, relay=1, on_stored=lambda: None)
     writing = asyncio.ensure_future(writer.run())

@@ -1,4 +1,4 @@
-"""What may be stored is stored as it is; what may not is named and refused before any statement (B20)."""
+"""Valid payloads are stored unchanged. Others are refused with the reason, before any statement (B20)."""
 
 import json
 import math

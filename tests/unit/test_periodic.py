@@ -9,7 +9,7 @@ from tests.support.waiting import wait_until_async
 
 
 async def test_work_that_is_wanted_soon_does_not_wait_for_its_turn() -> None:
-    """Jobs of a claim that was under way when its worker died once waited for the next sweep, a second away."""
+    """Otherwise the jobs of a claim that was under way when its worker died would wait for the next sweep."""
     done: list[float] = []
 
     async def work() -> None:

@@ -1,4 +1,4 @@
-"""What a supervisor does when settings of queues change: heard, read from the table, in any order."""
+"""Changed settings of queues reach a supervisor by notification and from the table, in any order."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -67,7 +67,7 @@ def test_each_change_has_its_consequence_once(queues: KnownQueues, told: Told) -
 
 
 def test_a_rate_that_changes_lets_somebody_look_at_once(queues: KnownQueues, told: Told) -> None:
-    """Whoever was to look when the old one allowed the next start would come too late."""
+    """A timer for the next start at the old rate would fire too late."""
     queues.heard("q", heard(rate_limit=1, rate_period=3600.0))
     assert told.take() == []
     queues.heard("q", heard(rate_limit=1, rate_period=1.0))
@@ -88,7 +88,7 @@ def test_what_no_notification_told_the_table_tells(queues: KnownQueues, told: To
 
 
 def test_a_table_read_before_a_notification_does_not_undo_it(queues: KnownQueues, told: Told) -> None:
-    """A queue that was resumed would else be taken for paused, and its notifications wake nobody, for a second."""
+    """Otherwise a resumed queue would count as paused for a second, and its notifications would wake no worker."""
     queues.refresh([row(paused=True)], asked_at=0.0)
     queues.heard("q", heard())
     told.take()

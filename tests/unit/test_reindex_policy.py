@@ -1,4 +1,4 @@
-"""After which time an index may be rebuilt again, and what is in the way."""
+"""When an index may be rebuilt again, and what blocks a rebuild."""
 
 import pytest
 

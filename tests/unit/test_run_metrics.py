@@ -1,4 +1,4 @@
-"""Numbers added up first are those that single writes would give; what a death left uncounted is counted once."""
+"""Batched metrics equal those of single writes. What a dead worker left uncounted is counted once."""
 
 from collections.abc import Iterable
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""The scoreboard: what a dead worker leaves is what it did, wherever death came."""
+"""The scoreboard shows what a dead worker did, at whatever point it died."""
 
 import contextlib
 import math
@@ -177,7 +177,7 @@ def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboar
 
 
 def test_last_words_are_found_and_cannot_grow_the_page(board: Scoreboard) -> None:
-    """A fatal error's traceback once went to the log's pipe, and a full one held up the death."""
+    """If a fatal error's traceback went to the log's pipe, a full pipe would keep the worker from dying."""
     assert board.fault() == ""
     os.write(board.fault_fd(), b"Fatal Python error: Segmentation fault\n")
     assert board.fault() == "Fatal Python error: Segmentation fault"

@@ -1,4 +1,4 @@
-"""A worker has one session, whoever asks for it and however often that fails."""
+"""A worker opens one session, even if several parts ask for it and attempts fail."""
 
 from collections.abc import Awaitable, Callable
 

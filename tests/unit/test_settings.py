@@ -1,4 +1,4 @@
-"""Settings: every problem told at once, in words that help; no secret told ever."""
+"""Settings: all problems are reported together, with helpful messages that never show a secret."""
 
 import pickle
 from collections.abc import Iterator
@@ -152,7 +152,7 @@ def test_queues() -> None:
     "around", ["{}", '"{}"', "'{}'", "{}\r", "\ufeff{}", "{} \n", '"{}"\r\n', "\u201c{}\u201d", "\u00a0{} "]
 )
 def test_what_tools_leave_around_a_value_is_not_a_part_of_it(monkeypatch: pytest.MonkeyPatch, around: str) -> None:
-    """Of every setting: each is read by the same reader, from a variable and from the command line alike."""
+    """One reader parses every setting, whether it comes from a variable or from the command line."""
     given = {
         "database_url": "postgresql://bob:s3cretPart@db/shop",
         "schema": "jobs",

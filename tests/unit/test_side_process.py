@@ -28,7 +28,7 @@ async def test_one_that_never_begins_its_work_is_replaced(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("loop", [uvloop.new_event_loop, asyncio.new_event_loop], ids=["uvloop", "asyncio"])
 def test_one_that_works_is_left_alone(loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
-    """Under uvloop the parent did not notice that it had begun, and replaced it once a minute."""
+    """Under uvloop too, the parent must notice that the process has started. Otherwise it replaces it each minute."""
 
     async def main() -> None:
         one = SideProcess(Settings.load(), "postgresql://nowhere", what="relay", program=("tests.support.beside",))

@@ -1,4 +1,4 @@
-"""A job's story is told from its row: in order, with what is known, and honest about what is not."""
+"""A job's story is built from its row. It is in order, and it marks what is unknown."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,5 +1,4 @@
-"""What tracing costs a worker that does not trace: beside what a job costs it anyway, nothing; nor does it need
-OpenTelemetry."""
+"""A worker that does not trace pays almost nothing for tracing, and does not need OpenTelemetry."""
 
 import asyncio
 import sys

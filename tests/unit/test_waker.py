@@ -1,4 +1,4 @@
-"""Who is woken when: jobs, due times and answers replayed without processes."""
+"""Which worker is woken when: jobs, due times and answers are replayed without processes."""
 
 import asyncio
 from collections.abc import Callable
@@ -85,7 +85,7 @@ async def test_a_late_commit_says_how_far_to_look_back() -> None:
 
 
 async def test_all_workers_that_join_a_late_backlog_learn_where_it_begins() -> None:
-    """Only the first one did. The others found nothing, or ran the last jobs first."""
+    """If only the first one did, the others would find nothing or run the last jobs first."""
     first, second, third, last = workers = [FakeWorker() for _ in range(4)]
     made = waker(*workers)
     made.job("q", [Lane("q", 0)], DB_NOW - 30)
@@ -142,7 +142,7 @@ async def test_due_times_are_bounded_and_the_earliest_survive() -> None:
 
 
 async def test_jobs_that_wait_for_a_place_are_looked_for_again_within_a_second_by_one_worker() -> None:
-    """Whoever frees the place may be on another node, busy, or dead: nobody tells."""
+    """No notification may come: the worker that frees the permit may be on another node, busy or dead."""
     one, two = FakeWorker(), FakeWorker()
     made = waker(one, two)
     loop = asyncio.get_running_loop()

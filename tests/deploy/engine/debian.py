@@ -19,7 +19,7 @@ class NotHad(Exception):
 
 
 def run(*command: str | os.PathLike[str], timeout_s: float = _PATIENCE_S, cwd: Path | None = None) -> str:
-    """The output of *command*. Raises NotHad with the end of what it said."""
+    """The output of *command*. If it fails, raises NotHad with the end of its output."""
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, cwd=cwd)
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -52,7 +52,7 @@ def environment() -> dict[str, str]:
 
 
 def start() -> None:
-    """See to it that an engine answers.
+    """Make sure that an engine answers.
 
     Raises:
         NotHad: There is none and it could not be put together or started; the text says why.
@@ -70,7 +70,7 @@ def start() -> None:
 
 
 def stop() -> None:
-    """End the engine that `start` began, and its containers with it. One that was there before goes on."""
+    """Stop the engine that `start` started, and its containers. Any other engine keeps running."""
     pid = _pid()
     if pid is None:
         return
@@ -84,7 +84,7 @@ def stop() -> None:
 
 
 def _foreign() -> bool:
-    """Whether somebody else's engine and compose answer."""
+    """Whether the machine already has a working engine and compose."""
     try:
         run("docker", "version", timeout_s=10)
         run("docker", "compose", "version", timeout_s=10)

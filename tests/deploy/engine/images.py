@@ -38,7 +38,7 @@ _BUNDLE: Final = "/etc/ssl/certs/ca-certificates.crt"
 
 
 def ensure() -> set[str]:
-    """See to it that what compose.yaml and the Dockerfile begin from is there; the images that could not be had.
+    """Provide the base images of compose.yaml and the Dockerfile. Returns those that are not available.
 
     Raises:
         NotHad: One that is needed could not be pulled, nor its stand-in be made.
@@ -50,7 +50,7 @@ def ensure() -> set[str]:
     for image in wanted:
         if _there(image):
             continue
-        pulls = pulls and _pulled(image)  # the first that cannot be pulled says it of all
+        pulls = pulls and _pulled(image)  # after one failed pull, no other is tried
         if pulls:
             continue
         name = image.partition(":")[0]

@@ -27,7 +27,7 @@ async def sleep(seconds: float) -> None:
 
 @handler("d.stubborn")
 async def stubborn(seconds: float) -> None:
-    """Take a while, whatever it is told meanwhile."""
+    """Take a while, and ignore requests to stop."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
         try:
@@ -38,14 +38,14 @@ async def stubborn(seconds: float) -> None:
 
 @handler("d.litter")
 def litter(count: int, seconds: float) -> None:
-    """Leave programs behind that go on in the background after whoever started them has ended."""
+    """Start background programs that outlive their parent."""
     for _ in range(count):
         subprocess.run(["sh", "-c", f"sleep {seconds} &"], check=True)
 
 
 @handler("d.note")
 async def note(job: Job, seconds: float) -> None:
-    """Say in the table `effects` that it runs, committed at once, and take a while."""
+    """Commit a row to the table `effects` at once, then take a while."""
     global _conn
     async with _connecting:
         if _conn is None:
@@ -57,7 +57,7 @@ async def note(job: Job, seconds: float) -> None:
 
 @handler("d.fat")
 def fat(seconds: float) -> None:
-    """Take memory as fast as it is given, then a while."""
+    """Allocate memory as fast as possible, then wait."""
     taken = [b"x" * 2**24 for _ in range(256)]
     time.sleep(seconds)
     del taken
