@@ -57,7 +57,7 @@ BENCHES: dict[str, Bench] = {
 
 
 def main() -> int:
-    """Run one bench; 0 if it could measure."""
+    """Run one bench. Return 0 if the measurement succeeded."""
     parser = argparse.ArgumentParser(prog="python -m bench", description="Measure the service on a server of its own.")
     names = parser.add_subparsers(dest="name", required=True, metavar="NAME")
     for name, bench in BENCHES.items():
@@ -67,7 +67,7 @@ def main() -> int:
         bench.arguments(one)
     suite.arguments(names.add_parser("all", help=suite.HELP, description=suite.HELP))
     options = parser.parse_args()
-    # As by Ctrl-C: its server and its services end with it.
+    # Treat SIGTERM like Ctrl-C, so that the bench stops its server and its services.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     def say(text: str) -> None:

@@ -1,8 +1,8 @@
-"""How fast jobs are run at the head of long queues, against a short one in the same run.
+"""How fast jobs run at the head of long queues, compared with a short queue in the same run.
 
-A database for each on one server: one with just the jobs that a round runs, the others with a backlog besides. In turns
-the service runs so many jobs of each. Filling is one insert-select, then vacuum and a checkpoint: a backlog that has
-been there.
+Each queue has its own database on one server. The short queue holds only the jobs of a round; the others also hold a
+backlog. The service runs the same number of jobs from each, in turns. A backlog is added by insert-select. A vacuum and
+a checkpoint follow, so that it behaves like an old backlog.
 """
 
 import argparse
@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench.drain import at_once
-from bench.emptying import SETTINGS, Case, add, compared, emptied, settle, told
-from bench.ground import in_turns, opened, place
+from bench.emptying import SETTINGS, Case, add, compared, emptied, rate_rows, settle
+from bench.ground import in_turns, opened, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
 
@@ -20,13 +20,13 @@ HELP: Final = "jobs a second at the head of a long backlog, against a short queu
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--backlog", metavar="N,...", help="queued (default: 1000000, and 10000000 besides if --full)")
     parser.add_argument(
-        "--jobs", type=int, default=100_000, metavar="N", help="jobs run a round (default: %(default)s)"
+        "--backlog", metavar="N,...", help="jobs queued (default: 1000000, and also 10000000 if --full)"
     )
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=100_000, metavar="N", help="jobs per round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -48,13 +48,13 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
         def one(name: str, number: int) -> float:
             if name == short:
-                # Somewhat more than are run: what a service holds when it stops is not counted.
+                # Add some extra jobs, because those that the service holds when it stops are not counted.
                 add(empty, options.jobs + 2_000)
-                settle(empty)  # as the long one: what was written a moment ago costs its first reader more
+                settle(empty)  # like the long queues, because new rows cost their first reader more
             return emptied(cases[name], options.jobs)
 
         rates = in_turns(list(cases), options.rounds, one)
-        rows = told(rates, short, say)
+        rows = rate_rows(rates, short, say)
         most = max(backlogs)
         ratios = {backlog: compared(_name(backlog), short, rates) for backlog in backlogs}
         line = (

@@ -1,16 +1,16 @@
-"""What a claim costs while 100,000 jobs that may not run stand before those that may.
+"""What a claim costs when 100,000 blocked jobs are ahead of the jobs that may run.
 
-One claimer, as a worker claims: its plan, acks and the next claim in one round trip, ten jobs each. The jobs it gets
-are all alike; what stands before them is nothing, or so many jobs that
+One client claims as a worker does: it plans, then acknowledges ten jobs and claims the next ten in one round trip. It
+gets the same jobs in every case. In the baseline nothing is ahead of them. In the other cases the jobs ahead
 
-    gates        wait for a job of their ordering_key: in the same queue and priority, and older
+    gates        wait for a job with their ordering_key; they are older and in the same lane
     paused       are due in a paused queue that is visited first
-    max_running  are due in a queue visited first, whose only place is taken
-    rate         are due in a queue visited first, whose one start of the hour has been
-    steps        wait in a step for a signal: in the same queue and priority, and older
+    max_running  are due in a queue that is visited first and whose only permit is taken
+    rate         are due in a queue that is visited first and has used its one start per hour
+    steps        wait in a step for a signal; they are older and in the same lane
 
-Each has a database of its own on one server; they are measured claim by claim in turns, in an order that is reversed
-each time.
+Each case has its own database on one server. The cases take turns claim by claim, and their order is reversed each
+time.
 """
 
 import argparse
@@ -26,7 +26,7 @@ from typing import Any, Final, Self
 
 import psycopg
 
-from bench.ground import Conn, Ground, opened, place, row
+from bench.ground import Conn, Ground, opened, row, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary, percentile
 from bench.waiting import let_wait
@@ -41,15 +41,22 @@ BATCH: Final = 10
 AT_MOST: Final = 1.5
 _AT_ONCE: Final = 1_000
 _WARM: Final = 20
-# One that is visited first in nearly every claim, and what is to be had behind it.
+# Nearly every claim visits _HEAD first. The jobs that may run are in _OPEN.
 _HEAD: Final = Lane("head", 0)
 _OPEN: Final = Lane("default", 0)
 _WEIGHTS: Final = {"head": 1000, "default": 1}
+_LABELS: Final = {
+    "gates": "waiting at a gate",
+    "paused": "in a paused queue",
+    "max_running": "in a queue at its max_running",
+    "rate": "in a queue at its rate limit",
+    "steps": "waiting in a step",
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """Milliseconds of a round trip: the middle one, and the one that a hundredth takes longer than."""
+    """The median and the 99th percentile of a round trip, in milliseconds."""
 
     p50: float
     p99: float
@@ -57,10 +64,10 @@ class Round:
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--blocked", type=int, default=100_000, metavar="N", help="(default: %(default)s)")
-    parser.add_argument("--claims", type=int, metavar="N", help="per round (default: 500, or 3000 if --full)")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="rounds of each (default: %(default)s)")
-    place(parser)
+    parser.add_argument("--blocked", type=int, default=100_000, metavar="N", help="blocked jobs (default: %(default)s)")
+    parser.add_argument("--claims", type=int, metavar="N", help="claims per round (default: 500, or 3000 if --full)")
+    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="rounds per case (default: %(default)s)")
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -75,7 +82,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
                 found = row(conn, "select count(*) from supervisor.job where lease is null")[0]
                 if found != (0 if name == "nothing" else options.blocked):
                     raise RuntimeError(f"{found} jobs are blocked by {name}, not {options.blocked}")
-                say(f"{name}: {found:,} jobs stand before the others")
+                say(f"{name}: {found:,} jobs are ahead of the others")
 
         rounds: dict[str, list[Round]] = {name: [] for name in BLOCKS}
         for number in range(1, options.rounds + 1):
@@ -85,11 +92,11 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         return _report(ground, rounds, options.blocked, claims, say)
 
 
-# ---- what stands before them
+# ---- the blocked jobs
 
 
 def _nothing(conn: Conn, count: int) -> None:
-    """The queue is there, and empty."""
+    """Leave the queue empty."""
 
 
 def _gates(conn: Conn, count: int) -> None:
@@ -145,7 +152,7 @@ def _due(conn: Conn, count: int) -> None:
 
 
 def _hold_one(conn: Conn, lane: Lane) -> None:
-    """Another worker's job that runs all the time."""
+    """Let another worker hold one job of *lane* for the whole bench."""
     conn.execute("select supervisor.open_session(1, 1, 'other', 86400)")
     held = row(
         conn,
@@ -171,7 +178,7 @@ async def _measure(urls: dict[str, str], claims: int) -> dict[str, Round]:
 
 
 class Claimer:
-    """One worker's claims, as many as there are jobs for."""
+    """Claims as one worker does. It adds enough jobs for the given number of claims."""
 
     def __init__(self, url: str, claims: int) -> None:
         self._url = url
@@ -198,7 +205,7 @@ class Claimer:
         await self._conn.close()
 
     async def claim(self) -> float:
-        """Acknowledge what is held and claim as much again; the milliseconds that it took."""
+        """Acknowledge the held jobs and claim the next batch. Return the milliseconds that this took."""
         began = time.perf_counter()
         await self._send(BATCH)
         took = (time.perf_counter() - began) * 1000
@@ -220,17 +227,17 @@ class Claimer:
 def _report(ground: Ground, rounds: dict[str, list[Round]], blocked: int, claims: int, say: Say) -> Report:
     p50 = {name: Summary.of([one.p50 for one in found]) for name, found in rounds.items()}
     p99 = {name: Summary.of([one.p99 for one in found]) for name, found in rounds.items()}
-    # Round by round, since a machine drifts; the middle one of these counts.
+    # The machine's speed drifts, so take the ratio in each round and use the median.
     ratios = {
         name: Summary.of([one.p50 / plain.p50 for one, plain in zip(found, rounds["nothing"], strict=True)])
         for name, found in rounds.items()
     }
     table = Table(
         "blocked",
-        ("before them", "p50 ms", "spread", "p99 ms", "times the cost without"),
+        ("blocked jobs ahead", "p50 ms", "spread", "p99 ms", "p50 / nothing blocked"),
         [
             (
-                name if name == "nothing" else f"{blocked:,} by {name}",
+                name if name == "nothing" else f"{blocked:,} {_LABELS[name]}",
                 f"{p50[name].median:.3f}", f"{p50[name].low:.3f}-{p50[name].high:.3f}",
                 f"{p99[name].median:.3f}", f"{ratios[name].median:.2f}",
             )

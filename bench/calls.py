@@ -1,12 +1,12 @@
 """What adding one job costs: processor time of the server and of the client, statement by statement.
 
-One connection that commits each, with nothing else on the machine, in turns:
+One connection commits each statement on an otherwise idle machine. These statements take turns:
 
-    bare insert     into a table with the columns and indexes of the service's, and no check
-    insert          the same with its checks: what `bench enqueue` compares with
-    enqueue         the function, while no supervisor waits to be told
-    enqueue, told   the same while one waits: a notification besides
-    handler         a handler's own `enqueue`: arguments checked, written as JSON, then the function
+    bare insert     an insert into a table with the columns and indexes of the job table, but without its checks
+    insert          the same with the checks; this is the baseline of `bench enqueue`
+    enqueue         the SQL function, while no supervisor waits for jobs
+    enqueue, told   the same while a supervisor waits, so it also sends a notification
+    handler         a handler's `enqueue`, which checks the arguments, encodes them as JSON and calls the function
 """
 
 import statistics
@@ -33,7 +33,7 @@ class Cost(NamedTuple):
 
 
 def measure(url: str, count: int = _COUNT) -> dict[str, Cost]:
-    """The cost of each; *url*: a migrated database that nothing else uses."""
+    """Measure each statement. *url* is a migrated database that nothing else uses."""
     values = (noop.kind, noop.encode(n=0, note=NOTE))
     with psycopg.connect(url, autocommit=True) as conn, psycopg.connect(url, autocommit=True) as other:
         conn.execute("create table plain_job (like supervisor.job including all)")

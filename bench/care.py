@@ -1,7 +1,7 @@
-"""Looking after the tables by the statements that a supervisor and an operator send, under whatever load there is.
+"""Table maintenance under load, with the statements that a supervisor and an operator send.
 
-Partitions of the history are made, old ones with rows are dropped, the queue's indexes are rebuilt. Whether anybody
-noticed is told by the longest time in which no job finished.
+It creates partitions of the history, drops old ones that hold rows, and rebuilds the queue's indexes. The longest time
+in which no job finished shows whether this stalled the workers.
 
 Elsewhere: the load, and the report (sustained.py).
 """
@@ -25,7 +25,7 @@ _KEEP_S: Final = 7 * 86400.0
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
-    """An index: how long that took, its size before and after."""
+    """How long the rebuild of an index took, and its size before and after."""
 
     seconds: float
     before_mb: float
@@ -34,7 +34,7 @@ class Rebuilt:
 
 @dataclass(frozen=True, slots=True)
 class Care:
-    """What was done under load: seconds of each partition made and dropped, tries given up, indexes."""
+    """The seconds to create and to drop each partition, the drops that got no lock, and the rebuilt indexes."""
 
     made_s: list[float]
     dropped_s: list[float]
@@ -42,7 +42,7 @@ class Care:
     rebuilt: dict[str, Rebuilt]
 
 
-def look_after(conn: Conn, partitions: int, say: Say) -> Care:
+def maintain(conn: Conn, partitions: int, say: Say) -> Care:
     """Make and drop partitions, and rebuild the indexes."""
     _age(conn, partitions)
     made = [
@@ -53,7 +53,7 @@ def look_after(conn: Conn, partitions: int, say: Say) -> Care:
     while len(dropped) < partitions:
         try:
             dropped.append(_timed(conn, statement("drop_partitions", "supervisor"), {"keep_s": _KEEP_S}))
-        except psycopg.errors.LockNotAvailable:  # a supervisor would come again a minute later
+        except psycopg.errors.LockNotAvailable:  # a supervisor would try again a minute later
             refused += 1
             if refused > 10 * partitions:
                 raise
@@ -71,7 +71,7 @@ def look_after(conn: Conn, partitions: int, say: Say) -> Care:
 
 
 def ms(seconds: list[float]) -> str:
-    """The longest of them in words."""
+    """Format the longest of these durations."""
     return f"{1000 * max(seconds):.0f} ms at most"
 
 
@@ -107,5 +107,5 @@ def pause_ms(conn: Conn, first: int, last: int) -> float:
         [first, last],
     )[0]
     if found is None:
-        raise RuntimeError("no job finished while it was looked")
+        raise RuntimeError("no job finished during the measurement")
     return float(found)

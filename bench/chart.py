@@ -1,4 +1,4 @@
-"""Charts of figures, as SVG or PNG by the name's end. Needs matplotlib, of the extra `bench`."""
+"""Draws charts as SVG or PNG, depending on the file's suffix. Needs matplotlib from the extra `bench`."""
 
 from pathlib import Path
 

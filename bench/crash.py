@@ -1,9 +1,9 @@
-"""How soon the jobs of a killed worker are queued again, and how soon another worker stands in its place.
+"""How soon the jobs of a killed worker are queued again, and how soon a new worker replaces it.
 
-Under a steady load one worker after the other is killed with SIGKILL. From the signal on, the database is asked
-until (a) none of the jobs it held is leased to it any more, and (b) the worker that replaced it holds a job. Both
-are what anybody else would see, commits included; asking adds up to two milliseconds. Without this the jobs would
-come back when their lease had passed, which is printed beside it.
+Under a steady load, the bench kills one worker after another with SIGKILL. It then polls the database until (a) no job
+is leased to the dead worker, and (b) its replacement holds a job. Both times include the commits, so any other client
+would see the same. Polling adds up to two milliseconds. The baseline is the length of the lease: the jobs would wait
+that long if the supervisor did not notice the death.
 """
 
 import argparse
@@ -42,7 +42,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Kill, wait for both, and again."""
+    """Kill workers one at a time, and wait for the recovery after each."""
     lease_s = Settings.model_fields["lease_s"].default
     settings = {"processes": options.processes, "concurrency": options.concurrency, "lease_s": lease_s}
     with BenchServer(options.dir) as server:
@@ -50,9 +50,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         shown = server.settings()
         say(machine.written(found))
         if found["load_1min"] > 0.25 * found["cores"]:
-            say("others are at work on this machine: the figures will be high")
+            say("other processes are loading this machine: the figures will be high")
         url = server.create("crash")
-        # Workers that die by themselves so often would be restarted with a pause.
+        # With the default budget, workers that die this often would be restarted only after a pause.
         service = BenchService(url, **settings, restart_budget=10_000, retry_base_s=0.05)
         with psycopg.connect(url, autocommit=True) as conn, service:
             rounds = [_kill(conn, service, options.processes) for _ in range(options.kills)]
@@ -60,7 +60,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int) -> dict[str, float]:
-    """Kill a random worker that holds jobs; seconds until both, and how many jobs it held."""
+    """Kill a random worker that holds jobs. Return both recovery times and the number of jobs that it held."""
     _feed(conn)
     slot, pid, session, held = _victim(conn, service, processes)
     killed = time.monotonic()
@@ -79,7 +79,9 @@ def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int) 
         claiming_s = claiming_s or (after if others else 0.0)
         if after > _DEADLINE_S:
             service.check()
-            raise RuntimeError(f"worker {slot} was killed {after:.0f} s ago and is not made good: {service.tail()}")
+            raise RuntimeError(
+                f"worker {slot} was killed {after:.0f} s ago and recovery is incomplete: {service.tail()}"
+            )
         time.sleep(_POLL_S)
     return {"requeued_s": requeued_s, "claiming_s": claiming_s, "held": held}
 
@@ -103,7 +105,7 @@ def _victim(conn: psycopg.Connection[Any], service: BenchService, processes: int
 
 
 def _feed(conn: psycopg.Connection[Any]) -> None:
-    """See that every worker finds jobs."""
+    """Keep enough jobs queued for every worker."""
     if _row(conn, "select count(*) from (select from supervisor.job limit %s) j", (_LOW,))[0] < _LOW:
         hold.enqueue_many(conn, [{"seconds": _JOB_S}] * _LOW)
 
@@ -131,7 +133,7 @@ def _report(
             f"{_ms(figures[name]['low'])} to {_ms(figures[name]['high'])}"
         )
     held = percentile([one["held"] for one in rounds], 50)
-    say(f"{'lease':24} {settings['lease_s']:g} s: how long it would take without word of the death")
+    say(f"{'lease':24} {settings['lease_s']:g} s: how long it would take if the death went unnoticed")
     again, claiming = figures["requeued_s"], figures["claiming_s"]
     line = (
         f"crash: after SIGKILL of a worker, its {held:.0f} jobs are queued again in {_ms(again['median'])} "

@@ -1,12 +1,14 @@
-"""How fast a backlog of no-op jobs empties, and what a job costs: processor time and WAL.
+"""How fast a backlog of no-op jobs empties, and what a job costs in processor time and WAL.
 
-A round of the service: a fresh migrated database; `supervisor run` is started and waits, ready and idle; a checkpoint;
-all jobs are committed at once (one COPY by enqueue_many); the clock runs from the commit to the empty queue, wake-up
-and last acknowledgement included. A round of a bare loop or a peer: the same database server, as many jobs, its own
-workers; the clock runs from its first handler's start to its last one's. So what is compared is never favoured by it.
+A round of the service starts `supervisor run` on a fresh database and waits until it is idle. After a checkpoint,
+enqueue_many adds all jobs with one COPY. The clock runs from the commit to the empty queue, including the wake-up and
+the last acknowledgement.
 
-Plain SQL is pgbench.py: the ceiling for anything that does its work through two commits per batch of 50. Processor time
-is that of the round, and WAL what the server wrote in it; adding the jobs is in neither ("whole" has both in).
+A bare loop or a peer (another job queue) runs as many jobs on the same server with its own workers. Its clock runs only
+from the start of its first handler to the start of its last, so the timing never favours the service.
+
+Plain SQL (pgbench.py) is the upper limit for any queue that needs two commits per batch of 50. Processor time and WAL
+exclude adding the jobs. Only `wal_whole` includes it.
 """
 
 import argparse
@@ -19,9 +21,9 @@ from typing import Any, Final
 import psycopg
 
 from bench import parts, pgbench
-from bench.ground import Ground, in_turns, opened, place, row, until, until_empty
+from bench.ground import Ground, in_turns, opened, row, server_options, until, until_empty
 from bench.jobs import call, noop
-from bench.peers.crew import Crew, tell
+from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
 from bench.report import Chart, Report, Say, Shown, Table
@@ -40,7 +42,7 @@ KEEPING: Final = "service, history"
 PLAIN: Final = "plain SQL"
 _PARTS_OF: Final = 400
 _PARTS_ROUNDS: Final = 60
-# What a slow peer's round is cut to, so that it ends: figures are rates.
+# Slow peers get fewer jobs, so that their rounds end in time. The figures are rates and stay comparable.
 _SLOW: Final = {"procrastinate": 2_000, "oban": 10_000}
 
 
@@ -49,9 +51,9 @@ class Round:
     """One round.
 
     Attributes:
-        cpu_us: Processor time per job in microseconds, by whom.
+        cpu_us: Processor time per job in microseconds, by type of process.
         wal_bytes: Written per job while the queue was emptied.
-        wal_whole: The same with adding the jobs.
+        wal_whole: The same, including adding the jobs.
     """
 
     jobs: int
@@ -69,17 +71,20 @@ class Round:
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 50000, or 100000 if --full)")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
     parser.add_argument(
         "--concurrency", type=int, default=10, metavar="N", help="jobs a worker runs at once (default: %(default)s)"
     )
-    parser.add_argument("--prefetch", type=int, metavar="N", help="jobs claimed beyond these (default: the service's)")
+    parser.add_argument("--prefetch", type=int, metavar="N", help="jobs claimed ahead (default: the service's)")
     parser.add_argument(
-        "--history", choices=("on", "off", "both"), default="both", help="of the service (default: %(default)s)"
+        "--history",
+        choices=("on", "off", "both"),
+        default="both",
+        help="whether the service keeps history (default: %(default)s)",
     )
     against(parser)
-    place(parser)
+    server_options(parser)
 
 
 def at_once(settings: Mapping[str, int]) -> int:
@@ -96,7 +101,7 @@ def against(parser: argparse.ArgumentParser, known: Sequence[str] = OTHERS) -> N
 
 
 def peers(options: argparse.Namespace, say: Say) -> dict[str, Installed]:
-    """The bare loop and the peers asked for, installed; those that cannot be are told and left out."""
+    """Install the bare loop and the requested peers. Report and skip a peer that cannot be installed."""
     known = options.known_peers
     names = known if options.against == "all" else tuple(filter(None, options.against.split(",")))
     if unknown := [name for name in names if name not in known]:
@@ -113,7 +118,7 @@ def peers(options: argparse.Namespace, say: Say) -> dict[str, Installed]:
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Measure everybody in turns."""
+    """Measure the service and its peers in turns."""
     settings = {"processes": options.processes, "concurrency": options.concurrency}
     if options.prefetch is not None:
         settings["prefetch"] = options.prefetch
@@ -139,7 +144,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 def tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) -> Round:
-    """A peer may hang now and then, computing for ever: then its round is taken once more."""
+    """Measure a round. If *again*, retry once on failure, because a peer sometimes hangs in a busy loop."""
     try:
         return measure()
     except RuntimeError as error:
@@ -159,19 +164,19 @@ def service_round(
         psycopg.connect(url) as conn,
         BenchService(url, workload.env, **settings, **({} if history else {"keep_history_days": 0})) as service,
     ):
-        # Until it says that it waits, enqueueing would not wake it.
+        # An enqueue wakes the service only after it has registered in supervisor.waiting.
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
-        # A checkpoint afterwards would have each page of the queue written to the WAL once more, in whole.
+        # A checkpoint after the enqueue would cause a full-page write for each page of the queue.
         watch.execute("checkpoint")
         start = _wal(watch)
         (call if workload.wait_ms else noop).enqueue_many(conn, [{"n": n, "note": workload.note} for n in range(jobs)])
         last = row(conn, "select max(id) from supervisor.job")[0]
-        before, written = cpu_by_whom(ground.server, service), _wal(watch)
+        before, written = cpu_by_process(ground.server, service), _wal(watch)
         began = time.monotonic()
         conn.commit()
         until_empty(watch, service, last, ROUND_DEADLINE_S)
         seconds = time.monotonic() - began
-        after, ended = cpu_by_whom(ground.server, service), _wal(watch)
+        after, ended = cpu_by_process(ground.server, service), _wal(watch)
         if history and (count := row(watch, "select count(distinct id) from supervisor.history")[0]) != jobs:
             raise RuntimeError(f"{jobs} jobs were enqueued and {count} are in the history: nothing was measured")
     return Round(jobs, seconds, spent_per_job(before, after, jobs), (ended - written) / jobs, (ended - start) / jobs)
@@ -181,11 +186,11 @@ def peer_round(ground: Ground, jobs: int, peer: Installed, database: str) -> Rou
     """A peer empties one backlog."""
     jobs = min(jobs, _SLOW.get(peer.peer.name, jobs))
     with ground.database(database, schema=False) as url, psycopg.connect(url, autocommit=True) as watch:
-        tell(peer, "setup", url)
+        run_command(peer, "setup", url)
         watch.execute("checkpoint")
         start = _wal(watch)
         calls, most = -(-jobs // peer.peer.bulk), min(jobs, peer.peer.bulk)
-        tell(peer, "fill", url, most, calls)
+        run_command(peer, "fill", url, most, calls)
         jobs = most * calls
         watch.execute("analyze")
         with Crew(
@@ -213,7 +218,7 @@ def _plain(ground: Ground, jobs: int, database: str) -> Round:
     return Round(drained.jobs, drained.seconds, spent, (ended - written) / drained.jobs, (ended - start) / drained.jobs)
 
 
-def cpu_by_whom(server: BenchServer, service: BenchService) -> dict[str, float]:
+def cpu_by_process(server: BenchServer, service: BenchService) -> dict[str, float]:
     """Seconds of processor time so far: of the workers, the parent and the server."""
     return {**service.cpu_s(), "server": server.cpu_s()}
 
@@ -244,7 +249,16 @@ def _report(
     }
     table = Table(
         "drain",
-        ("", "jobs/s", "spread", "us workers", "us server", "WAL B", "with adding", *(f"{name} is" for name in ours)),
+        (
+            "",
+            "jobs/s",
+            "spread",
+            "worker CPU us",
+            "server CPU us",
+            "WAL B",
+            "WAL B with enqueue",
+            *(f"{name} / row" for name in ours),
+        ),
         [
             (
                 f"{name} {others[name].version}" if name in others and name != "bare" else name,
@@ -293,25 +307,25 @@ def _report(
 
 
 def _parts(found: parts.Found) -> Table:
-    """What a job takes, part by part, where nothing else runs."""
+    """The table of a job's processor time by part, on an otherwise idle machine."""
     sums = (sum(us for part, us in found.worker.items() if part != "task"), sum(found.server.values()))
     return Table(
         "what a job is made of",
-        ("part, alone on the machine", "us worker", "us server"),
+        ("part, alone on the machine", "worker CPU us", "server CPU us"),
         [
             *(
                 (part, f"{us:.2f}", f"{found.server[part]:.2f}" if part in found.server else "")
                 for part, us in found.worker.items()
                 if part != "task"
             ),
-            ("of run: an empty task", f"{found.worker['task']:.2f}", ""),
-            ("together", f"{sums[0]:.2f}", f"{sums[1]:.2f}"),
+            ("empty task (part of run)", f"{found.worker['task']:.2f}", ""),
+            ("total", f"{sums[0]:.2f}", f"{sums[1]:.2f}"),
         ],
     )
 
 
 def ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> Summary:
-    """Round by round: the two of a round ran within seconds of each other."""
+    """Summarise the ratios of the single rounds. Within a round, both sides ran seconds apart."""
     return Summary.of([one.rate / other.rate for one, other in zip(ours, theirs, strict=True)])
 
 
@@ -328,8 +342,8 @@ def _shown(
         for other, factor in least.items():
             found = ratios.get(name, {}).get(other)
             if found is not None:
-                whom = "the bare asyncpg loop" if other == "bare" else other
-                shown.append(Shown.at_least(f"drain-{other}", figure, factor, whom, found))
+                baseline = "the bare asyncpg loop" if other == "bare" else other
+                shown.append(Shown.at_least(f"drain-{other}", figure, factor, baseline, found))
     if BARE in cpu:
         for who, most in (("workers", 15), ("server", 20)):
             spent = cpu[BARE][who]

@@ -1,7 +1,7 @@
-"""How fast a service works on what lies in a database, for benches that compare databases or settings.
+"""How fast a service runs the jobs queued in a database, for benches that compare databases or settings.
 
-The rate is that of the middle: jobs that finished between the first tenth and the last of a round, over that time, by
-the database's clock, as the history has them. So it does not matter how a service starts or what it leaves.
+The rate leaves out the first and the last tenth of a round's jobs, so the service's start and stop do not affect it.
+The times come from the history, and so from the database's clock.
 """
 
 import time
@@ -32,9 +32,9 @@ class Case:
 
 
 def emptied(case: Case, jobs: int) -> float:
-    """Jobs a second while *jobs* of those that are queued are run."""
+    """Run *jobs* of the queued jobs, and return the jobs per second."""
     with psycopg.connect(case.url, autocommit=True) as watch:
-        # Jobs are run in the order of their ids, so what this round ends is above what was ended before.
+        # Jobs run in the order of their ids, so this round's ids are above all ids in the history.
         floor = row(watch, "select coalesce(max(id), 0) from supervisor.history")[0]
         with BenchService(case.url, **SETTINGS, **case.settings) as service:
             began = time.monotonic()
@@ -43,14 +43,16 @@ def emptied(case: Case, jobs: int) -> float:
                 took = time.monotonic() - began
                 if took > _DEADLINE_S:
                     raise RuntimeError(f"{case.name}: {done} of {jobs} jobs after {_DEADLINE_S:g} s: {service.tail()}")
-                # Counting costs what is measured, so it is done as rarely as the end is far.
+                # Counting slows the service down, so count rarely while the end is far away.
                 time.sleep(min(2.0, max(0.1, took * (jobs - done) / done * 0.6)) if done else 0.1)
         return middle(watch, floor, jobs)
 
 
 def add(url: str, jobs: int, *, queues: int = 1, priorities: int = 1, scattered: int = 1) -> None:
-    """Queue no-op jobs, spread evenly over queues and priorities; *scattered*: those that follow each other in a queue
-    lie so many rows apart in the table, as jobs of so many queues do."""
+    """Queue no-op jobs, spread evenly over queues and priorities.
+
+    Consecutive jobs of a queue lie *scattered* rows apart in the table, as they would with that many queues.
+    """
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("set synchronous_commit = off")
         for first in range(1, jobs + 1, _STEP):
@@ -58,7 +60,7 @@ def add(url: str, jobs: int, *, queues: int = 1, priorities: int = 1, scattered:
                 "insert into supervisor.job (kind, payload, queue, priority, run_at)"
                 " select %s, jsonb_build_object('n', n, 'note', %s::text),"
                 " case when %s = 1 then 'default' else 'queue_' || n %% %s end, (n / %s) %% %s,"
-                # Not below the lane's mark, where the last round ended: a sweep would move them up to it, one by one.
+                # Stay above the lane's mark from the last round, or a sweep would move each job up to it.
                 " case when %s = 1 then clock_timestamp()"
                 " else now() + interval '1 us' * (n %% %s * (%s / %s + 1) + n / %s) end"
                 " from generate_series(%s::int, %s::int) n",
@@ -81,7 +83,7 @@ def add(url: str, jobs: int, *, queues: int = 1, priorities: int = 1, scattered:
 
 
 def settle(url: str) -> None:
-    """Bring a filled database to rest: vacuumed, analyzed, on disk."""
+    """Vacuum, analyze and checkpoint a filled database."""
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("vacuum (freeze, analyze) supervisor.job")
         conn.execute("vacuum (freeze, analyze) supervisor.history")
@@ -89,12 +91,12 @@ def settle(url: str) -> None:
 
 
 def compared(case: str, base: str, rates: dict[str, list[float]]) -> Summary:
-    """The rate of *case* in those of *base*, round by round."""
+    """Divide the rate of *case* by that of *base* in each round, and summarise the ratios."""
     return Summary.of([one / other for one, other in zip(rates[case], rates[base], strict=True)])
 
 
-def told(rates: dict[str, list[float]], base: str, say: Say) -> list[tuple[str, ...]]:
-    """The rows of a table: name, jobs/s, spread, ratio."""
+def rate_rows(rates: dict[str, list[float]], base: str, say: Say) -> list[tuple[str, ...]]:
+    """Print and return the rows of a table: name, jobs/s, spread, ratio."""
     rows: list[tuple[str, ...]] = []
     for name, found in rates.items():
         one = Summary.of(found)

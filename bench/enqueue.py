@@ -1,13 +1,13 @@
 """What adding jobs costs: one by one, 10,000 at once, and by many writers with wake-ups on and off.
 
-single: one connection, a commit each. bulk: one call for 10,000 jobs and its commit; for the service that is
-`enqueue_many`. The baselines are the same rows put into a table with the columns and indexes of the service's and no
-trigger, by the same driver ("plain": INSERT, and COPY for bulk), and by asyncpg into the table of the bare loop.
+single: one connection commits each job. bulk: one call adds 10,000 jobs and commits; the service uses `enqueue_many`.
+There are two baselines. "plain" uses the same driver (INSERT, and COPY for bulk) on a copy of the job table without a
+trigger. "bare" uses asyncpg on the table of the bare loop.
 
-writers: pgbench, each client a connection that calls `supervisor.enqueue` and commits, again and again. "on": a
-supervisor waits and is notified; its queues are others, so that its workers' work is not in the figures. "off": it runs
-with SUPERVISOR_WAKE off. "plain": the same rows inserted into the plain table beside it. The first second of each is
-left out: in it, as many new connections as there are writers get to know the tables and functions.
+writers: each pgbench client calls `supervisor.enqueue` and commits, in a loop. With wake-ups on, a supervisor waits and
+is notified. It serves other queues, so its workers do not affect the figures. With wake-ups off, it runs with
+SUPERVISOR_WAKE off. "plain" inserts the same rows into the plain table. The first second is not counted, because the
+new connections load the definitions of tables and functions then.
 """
 
 import argparse
@@ -21,9 +21,9 @@ import psycopg
 
 from bench import calls
 from bench.drain import NOTE, against, peers
-from bench.ground import Ground, in_turns, opened, place, until
+from bench.ground import Ground, in_turns, opened, server_options, until
 from bench.jobs import noop
-from bench.peers.crew import tell
+from bench.peers.crew import run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
 from bench.report import Chart, Report, Say, Shown, Table
@@ -42,15 +42,17 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--singles", type=int, default=500, metavar="N", help="jobs one by one (default: %(default)s)")
     parser.add_argument("--bulk", type=int, default=10_000, metavar="N", help="jobs at once (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--writers", default="1,4,16,64", metavar="N,...", help="clients (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, metavar="S", help="of each with writers (default: 3, or 10 if --full)")
+    parser.add_argument(
+        "--seconds", type=float, metavar="S", help="duration of each run with writers (default: 3, or 10 if --full)"
+    )
     against(parser)
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Measure everybody in turns."""
+    """Measure the service and its peers in turns."""
     seconds = options.seconds or (10 if options.full else 3)
     writers = [int(word) for word in options.writers.split(",")]
     producers = {name: install(PEERS[name], say) for name in ("service", "plain")} | peers(options, say)
@@ -77,10 +79,10 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 def _alone(ground: Ground, peer: Installed, singles: int, bulk: int, database: str) -> tuple[float, float]:
     bulk = min(bulk, _SLOW_BULK.get(peer.peer.name, bulk))
     with ground.database(database, schema=False) as url:
-        tell(peer, "setup", url)
-        single = singles / tell(peer, "single", url, singles)["seconds"]
-        tell(peer, "fill", url, bulk)
-        return single, bulk / tell(peer, "fill", url, bulk)["seconds"]
+        run_command(peer, "setup", url)
+        single = singles / run_command(peer, "single", url, singles)["seconds"]
+        run_command(peer, "fill", url, bulk)
+        return single, bulk / run_command(peer, "fill", url, bulk)["seconds"]
 
 
 def _together(ground: Ground, name: str, clients: int, seconds: float, database: str) -> float:
@@ -112,12 +114,12 @@ def _pgbench(ground: Ground, database: str, script: str, clients: int, seconds: 
              "-U", "postgres", "-f", file.name, database],
             capture_output=True, text=True, check=False,
         )  # fmt: skip
-    said = done.stdout + done.stderr
-    begun = re.search(r"^progress: ([0-9.]+) s, ([0-9.]+) tps", said, re.MULTILINE)
-    count = re.search(r"^number of transactions actually processed: ([0-9]+)", said, re.MULTILINE)
-    tps = re.search(r"^tps = ([0-9.]+) \(without initial connection time\)", said, re.MULTILINE)
+    output = done.stdout + done.stderr
+    begun = re.search(r"^progress: ([0-9.]+) s, ([0-9.]+) tps", output, re.MULTILINE)
+    count = re.search(r"^number of transactions actually processed: ([0-9]+)", output, re.MULTILINE)
+    tps = re.search(r"^tps = ([0-9.]+) \(without initial connection time\)", output, re.MULTILINE)
     if done.returncode != 0 or begun is None or count is None or tps is None:
-        raise RuntimeError(f"pgbench failed: {said.strip()[-800:]}")
+        raise RuntimeError(f"pgbench failed: {output.strip()[-800:]}")
     warm_s, warm_tps = float(begun[1]), float(begun[2])
     return (int(count[1]) - warm_s * warm_tps) / (int(count[1]) / float(tps[1]) - warm_s)
 
@@ -174,7 +176,7 @@ def _report(
     )
     profile = Table(
         "enqueue: what one costs",
-        ("one commit, alone on the machine", "us server", "us client"),
+        ("one commit, alone on the machine", "server CPU us", "client CPU us"),
         [(name, f"{cost.server:.1f}", f"{cost.client:.1f}") for name, cost in made_of.items()],
     )
     say(alone.markdown())

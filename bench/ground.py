@@ -1,9 +1,9 @@
-"""What the benches stand on: a server, databases on it, facts to print, and turns.
+"""What all benches share: a server, its databases, facts about the machine, and measuring in turns.
 
     with opened(options, say) as ground:
         with ground.database("service_1") as url: ...
 
-Always true: what is compared is measured in turns, in an order that is reversed each round, since a machine drifts.
+Always true: compared cases take turns, and their order is reversed each round, because a machine's speed drifts.
 """
 
 import argparse
@@ -35,7 +35,7 @@ class Ground:
 
     @contextmanager
     def database(self, name: str, *, schema: bool = True) -> Iterator[str]:
-        """A database inside the block, migrated if *schema*; its URI."""
+        """Yield the URI of a database that exists inside the block. It is migrated if *schema* is true."""
         url = self.server.create(name, schema=schema)
         try:
             yield url
@@ -43,31 +43,31 @@ class Ground:
             self.server.drop(name)
 
     def facts(self) -> dict[str, Any]:
-        """For the figures."""
+        """The machine and the server's settings, for the JSON output."""
         return {"machine": self.machine, "postgresql": self.postgresql}
 
     def where(self) -> str:
-        """For a line of figures."""
+        """The machine and the server in a few words, for a report's summary line."""
         return (
             f"{self.machine['cores']} cores shared with PostgreSQL {self.postgresql['server_version']}, "
             f"fsync {self.postgresql['fsync']}"
         )
 
 
-def place(parser: argparse.ArgumentParser) -> None:
-    """The options that every bench with a server has."""
+def server_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that every bench with a server has."""
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the server's files go (default: temporary)")
-    parser.add_argument("--full", action="store_true", help="at the sizes that are promised; longer, and more disk")
+    parser.add_argument("--full", action="store_true", help="use the sizes of the targets; needs more time and disk")
 
 
 @contextmanager
 def opened(options: argparse.Namespace, say: Say) -> Iterator[Ground]:
-    """A server of the bench's own; the machine and its settings are told."""
+    """Start a server for the bench, and print the machine and the server's settings."""
     with BenchServer(options.dir) as server:
         ground = Ground(server, machine.facts(server.home), server.settings())
         say(machine.written(ground.machine))
         if ground.machine["load_1min"] > 0.25 * ground.machine["cores"]:
-            say("others are at work on this machine: the figures will be worse, and the ratios uncertain")
+            say("other processes are loading this machine: the figures will be worse, and the ratios uncertain")
         say("PostgreSQL " + ", ".join(f"{key} {value}" for key, value in ground.postgresql.items()))
         yield ground
 
@@ -82,14 +82,14 @@ def in_turns(names: Sequence[str], rounds: int, measure: Callable[[str, int], T]
 
 
 def row(conn: Conn, statement: str, parameters: Sequence[object] | None = None) -> Any:
-    """The one row of an answer."""
+    """Run a query and return its only row."""
     found = conn.execute(statement.encode(), parameters).fetchone()
     assert found is not None
     return found
 
 
 def until(conn: Conn, service: BenchService | None, question: str, deadline_s: float, every_s: float = 0.05) -> None:
-    """Ask until the answer is true.
+    """Repeat the query *question* until it returns true.
 
     Raises:
         RuntimeError: the service has exited, or the time is over.
@@ -99,7 +99,7 @@ def until(conn: Conn, service: BenchService | None, question: str, deadline_s: f
         if service is not None:
             service.check()
         if time.monotonic() > deadline:
-            raise RuntimeError(f"still not so after {deadline_s:g} s: {question}: {service.tail() if service else ''}")
+            raise RuntimeError(f"still false after {deadline_s:g} s: {question}: {service.tail() if service else ''}")
         time.sleep(every_s)
 
 

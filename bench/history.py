@@ -1,8 +1,8 @@
-"""How fast jobs are run beside a long history, against an empty one in the same run.
+"""How fast jobs run with a long history, compared with an empty history in the same run.
 
-Two databases on one server: one whose history, today's partition, was filled by insert-select; one without. In turns
-the same jobs are queued and run on each, history on. How many rows there are is bounded by the disk: about 250 bytes
-each with their index; --rows is cut to what leaves half of the free space.
+One server has two databases. In one, insert-select has filled today's partition of the history. Both run the same jobs
+in turns, with history on. A row takes about 250 bytes with its index entry. The bench lowers --rows if necessary, so
+that half of the free disk space remains.
 """
 
 import argparse
@@ -11,8 +11,8 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import Case, add, compared, emptied, settle, told
-from bench.ground import in_turns, opened, place
+from bench.emptying import Case, add, compared, emptied, rate_rows, settle
+from bench.ground import in_turns, opened, server_options
 from bench.jobs import noop
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
@@ -24,13 +24,13 @@ _STEP: Final = 5_000_000
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--rows", type=int, metavar="N", help="finished (default: 2000000, or 100000000 if --full)")
     parser.add_argument(
-        "--jobs", type=int, default=100_000, metavar="N", help="jobs run a round (default: %(default)s)"
+        "--rows", type=int, metavar="N", help="finished jobs (default: 2000000, or 100000000 if --full)"
     )
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=100_000, metavar="N", help="jobs per round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -53,7 +53,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             return emptied(cases[name], options.jobs)
 
         rates = in_turns([short, long], options.rounds, one)
-        table = told(rates, short, say)
+        table = rate_rows(rates, short, say)
         ratio = compared(long, short, rates)
         line = (
             f"history: with {rows:,} finished jobs, {ratio.median:.2f} x the rate with an empty history "
@@ -71,7 +71,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 def _fill(url: str, rows: int) -> None:
-    """Finished jobs of the last minutes, with ids below zero: what is queued later has higher ones."""
+    """Add jobs that finished in the last minutes. Their ids are negative, so that new jobs have higher ones."""
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("set synchronous_commit = off")
         for first in range(0, rows, _STEP):

@@ -1,14 +1,14 @@
-"""What a start is made of: each step between a commit and a handler by itself, on the same idle system.
+"""Times each step between a commit and the start of a handler separately, on an idle system.
 
-    notice    a notification, from its commit's return to a process that listens, in a callback of its loop
+    notice    a notification, from the return of its commit to the callback in the listening process
     wake      a packet over a socket pair to another process that sleeps, as a parent wakes a worker
     trip      the shortest round trip to the server: `select 1` by asyncpg
     claim     one job of the plain table, as the bare loop claims it
     work      one job of the queue, as a worker finds it in its lane
     by id     the same, as an idle worker claims a job that its wake-up has named
 
-After a pause each, as in `latency`: processors and caches have gone cold, and it is that which the steps cost; the same
-steps in a row take a fraction. So what a start takes is how many steps it has, and how much each of them touches.
+Each step follows a pause, as in `latency`. Cold processors and caches cause most of its cost: without pauses the steps
+take a fraction of the time. So latency depends on the number of steps and on how much code and data each touches.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ _CHANNEL: Final = "bench_hops"
 
 
 def measure(url: str, count: int, pause_ms: tuple[float, float]) -> dict[str, float]:
-    """Milliseconds of each step, p50 of *count*; *url*: a migrated database."""
+    """Return the median milliseconds of each step over *count* runs. *url* is a migrated database."""
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute(TABLE)
     found = uvloop.run(_all(url, count + _WARM, (pause_ms[0] / 1000, pause_ms[1] / 1000)))
@@ -119,8 +119,8 @@ async def _notice(url: str, count: int, pause_s: tuple[float, float]) -> list[fl
     child = await asyncio.create_subprocess_exec(
         *_command("notify", url, str(count), *map(str, pause_s)), stdout=asyncio.subprocess.PIPE
     )
-    said, _ = await child.communicate()
-    sent: list[int] = json.loads(said)
+    output, _ = await child.communicate()
+    sent: list[int] = json.loads(output)
     deadline = time.monotonic() + 10
     while len(heard) < count:
         if time.monotonic() > deadline:
@@ -138,14 +138,14 @@ async def _wake(count: int, pause_s: tuple[float, float]) -> list[float]:
             *_command("sleep", str(theirs.fileno()), str(count)),
             stdout=asyncio.subprocess.PIPE, pass_fds=(theirs.fileno(),),
         )  # fmt: skip
-        await asyncio.get_running_loop().run_in_executor(None, ours.recv, 1)  # it is there
+        await asyncio.get_running_loop().run_in_executor(None, ours.recv, 1)  # the child is ready
         sent = []
         for _ in range(count):
             await asyncio.sleep(random.uniform(*pause_s))
             sent.append(time.monotonic_ns())
             ours.send(b".")
-        said, _ = await child.communicate()
-    heard: list[int] = json.loads(said)
+        output, _ = await child.communicate()
+    heard: list[int] = json.loads(output)
     return [(at - began) / 1e6 for began, at in zip(sent, heard, strict=True)]
 
 

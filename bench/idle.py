@@ -1,8 +1,8 @@
-"""What a node costs that has nothing to do: processor time, queries, connections.
+"""What an idle service costs: processor time, queries, connections.
 
-The node has run some jobs and has come to rest. Many other jobs wait in a step, each for a signal. The node's queries
-are counted in the server's log, its processor time is that of all its processes; the baseline is the same server
-without a node, for the same time.
+The service has run some jobs and has settled. Many other jobs wait in a step for a signal. Queries are counted in the
+server's log. Processor time covers all processes of the service. The baseline is the same server without a service, for
+the same duration.
 """
 
 import argparse
@@ -13,27 +13,29 @@ import psycopg
 
 from bench import machine
 from bench.emptying import add
-from bench.ground import opened, place, until
+from bench.ground import opened, server_options, until
 from bench.report import Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.waiting import let_wait
 
-HELP: Final = "processor time, queries and connections of an idle node"
+HELP: Final = "processor time, queries and connections of an idle service"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--seconds", type=float, metavar="S", help="looked at (default: 20, or 60 if --full)")
-    parser.add_argument("--settle", type=float, default=10, metavar="S", help="to come to rest (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, metavar="S", help="time to measure (default: 20, or 60 if --full)")
+    parser.add_argument(
+        "--settle", type=float, default=10, metavar="S", help="time to wait before measuring (default: %(default)s)"
+    )
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
     parser.add_argument(
         "--waiting", type=int, default=100_000, metavar="N", help="jobs that wait in a step (default: %(default)s)"
     )
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Look at the server alone, then at a node on it."""
+    """Measure the server alone, then with an idle service."""
     seconds = options.seconds or (60 if options.full else 20)
     with opened(options, say) as ground, ground.database("idle") as url:
         before = ground.server.cpu_s()
@@ -67,7 +69,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             ).fetchall()
             connections = sum(count for _, count in names)
             service.check()
-    # One query of a prepared statement is a parse at most once, a bind and an execution: the last is counted.
+    # A prepared statement logs a bind, an execution and at most one parse. Count only the execution.
     ours = [line for line in lines if line.startswith(b"idle|client backend|")]
     queries = [line for line in ours if b" statement: " in line or b" execute " in line]
     rate = len(queries) / took
@@ -77,9 +79,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         ("", "figure"),
         [
             ("queries/s", f"{rate:.2f}"),
-            ("processor: the node", f"{node * 100:.2f}% of a core"),
-            ("processor: its parent", f"{cpu['parent'] * 100:.2f}%"),
-            ("processor: the server", f"{server * 100:.2f}% (alone {alone * 100:.2f}%)"),
+            ("processor: whole service", f"{node * 100:.2f}% of a core"),
+            ("processor: parent process", f"{cpu['parent'] * 100:.2f}%"),
+            ("processor: PostgreSQL", f"{server * 100:.2f}% (alone {alone * 100:.2f}%)"),
             ("jobs that wait in a step", f"{options.waiting:,}"),
             ("connections", f"{connections} with {options.processes} workers"),
             *((f"connections: {name.removeprefix('pg-supervisor ')}", str(count)) for name, count in names),
@@ -101,9 +103,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         [table],
         None,
         [
-            Shown("idle-queries", "idle node: queries", "<= 1 a second", f"{rate:.2f} a second", rate <= 1),
-            Shown("idle-cpu", "idle node: processor", "< 1% of a core", f"{node * 100:.2f}%", node < 0.01),
-            Shown("idle-connections", "idle node: connections", f"<= workers + 2 = {most}", str(connections),
+            Shown("idle-queries", "idle service: queries", "<= 1 a second", f"{rate:.2f} a second", rate <= 1),
+            Shown("idle-cpu", "idle service: processor", "< 1% of a core", f"{node * 100:.2f}%", node < 0.01),
+            Shown("idle-connections", "idle service: connections", f"<= workers + 2 = {most}", str(connections),
                   connections <= most),
         ],
     )  # fmt: skip

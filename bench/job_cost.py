@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from bench.drain import cpu_by_whom, spent_per_job
+from bench.drain import cpu_by_process, spent_per_job
 from bench.emptying import SETTINGS, add, middle
 from bench.ground import Ground, row, until, until_empty
 from bench.report import Table
@@ -36,9 +36,9 @@ def measure(ground: Ground, workers: int, jobs: int, *, queues: int = 1) -> Roun
             add(url, warm, queues=queues)
             until_empty(watch, service, warm, _DEADLINE_S)
             add(url, jobs, queues=queues)
-            before = cpu_by_whom(ground.server, service)
+            before = cpu_by_process(ground.server, service)
             until_empty(watch, service, warm + jobs, _DEADLINE_S)
-            spent = spent_per_job(before, cpu_by_whom(ground.server, service), jobs)
+            spent = spent_per_job(before, cpu_by_process(ground.server, service), jobs)
         until(watch, None, _ALONE, 60)  # connections report their statistics when they end
         read, searches = row(watch, _READ)
         [trips] = row(watch, "select count(distinct finished_at) from supervisor.history where id > %s", [warm])

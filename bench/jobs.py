@@ -1,4 +1,4 @@
-"""What the benches run."""
+"""The handlers that the benches run."""
 
 import asyncio
 import os
@@ -20,8 +20,8 @@ async def noop(n: int, note: str) -> None:
 
 @handler("bench.mark")
 async def mark(n: int, note: str) -> None:
-    """Tell the bench when this began, by a datagram."""
-    _tell(f"{n} {time.monotonic_ns()}")
+    """Send the start time to the bench in a datagram."""
+    _report(f"{n} {time.monotonic_ns()}")
     if WAIT_S:
         await asyncio.sleep(WAIT_S)
 
@@ -32,7 +32,7 @@ async def call(n: int, note: str) -> None:
     await asyncio.sleep(WAIT_S)
 
 
-def _tell(word: str) -> None:
+def _report(word: str) -> None:
     global _socket
     if _socket is None:
         _socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -41,9 +41,9 @@ def _tell(word: str) -> None:
 
 
 async def step(n: int, number: int) -> int:
-    """Do nothing; or tell the bench when this began, and take a while."""
+    """Do nothing, unless the bench listens. Then send it the start time and sleep."""
     if SOCKET in os.environ:
-        _tell(f"{n * MARKS + number} {time.monotonic_ns()} {os.getpid()}")
+        _report(f"{n * MARKS + number} {time.monotonic_ns()} {os.getpid()}")
         await asyncio.sleep(LONG_S)
     return number
 
@@ -63,12 +63,12 @@ async def wait(job: Job, n: int) -> None:
 
 @handler("bench.woken")
 async def woken(job: Job, n: int, until: float | None) -> None:
-    """Wait for a signal or for a time, and tell the bench when this went on."""
+    """Wait for a signal or a time, then send the bench the time at which the job resumed."""
     if until is None:
         await job.wait_for(f"bench:{n}")
     else:
         await job.sleep_until("time", datetime.fromtimestamp(until, UTC))
-    _tell(f"{n * MARKS} {time.monotonic_ns()} {os.getpid()}")
+    _report(f"{n * MARKS} {time.monotonic_ns()} {os.getpid()}")
 
 
 @handler("bench.hold", max_crashes=1_000)
@@ -79,7 +79,7 @@ async def hold(seconds: float) -> None:
 
 @handler("bench.burn")
 def burn(cpu_s: float) -> None:
-    """Use so much processor time, as plain functions do."""
+    """Use *cpu_s* seconds of processor time in a plain function."""
     until = time.thread_time() + cpu_s
     while time.thread_time() < until:
         pass

@@ -1,7 +1,7 @@
 """The lab of the demo, timed: 500 jobs of four kinds, one of which sleeps 900 ms, on four workers.
 
-485 take a millisecond, 10 fail once, 4 fail at every attempt and die, one sleeps 900 ms: it is the floor, and the
-baseline. The clock runs from the commit of all to nothing being queued or running. The service is warm.
+485 jobs take a millisecond, 10 fail once, and 4 fail at every attempt and die. One sleeps 900 ms, which is the lower
+limit and the baseline. The clock runs from the commit until no job is queued or running. The service is warm.
 """
 
 import argparse
@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
-from bench.ground import opened, place, until
+from bench.ground import opened, server_options, until
 from bench.report import Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import Summary
@@ -29,11 +29,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--rounds", type=int, metavar="N", help="rounds (default: 10, or 30 if --full)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Run it again and again."""
+    """Time the lab in several rounds."""
     rounds = options.rounds or (30 if options.full else 10)
     with (
         opened(options, say) as ground,

@@ -1,6 +1,6 @@
-"""How fast jobs are run that lie in many queues or priorities, against as many in one.
+"""How fast jobs run when they are spread over many queues or priorities, compared with one queue.
 
-A database for each; in turns the same number of jobs is queued, spread evenly, and run.
+Each case has its own database. In turns, each runs the same number of jobs, spread evenly.
 """
 
 import argparse
@@ -8,8 +8,8 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench import job_cost
-from bench.emptying import Case, add, compared, emptied, told
-from bench.ground import in_turns, opened, place
+from bench.emptying import Case, add, compared, emptied, rate_rows
+from bench.ground import in_turns, opened, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
 
@@ -20,13 +20,13 @@ HELP: Final = "jobs a second out of 1-500 queues and out of 20 priorities, again
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--queues", default="1,10,100,500", metavar="N,...", help="queues (default: %(default)s)")
-    parser.add_argument("--priorities", type=int, default=20, metavar="N", help="of one queue (default: %(default)s)")
     parser.add_argument(
-        "--jobs", type=int, metavar="N", default=100_000, help="jobs run a round (default: %(default)s)"
+        "--priorities", type=int, default=20, metavar="N", help="priorities in one queue (default: %(default)s)"
     )
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, metavar="N", default=100_000, help="jobs per round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     spread = {f"{n} queue{'s' if n > 1 else ''}": (n, 1, 1) for n in map(int, options.queues.split(","))}
     spread["1 queue"] = (1, 1, 1)
     spread[f"{options.priorities} priorities"] = (1, options.priorities, 1)
-    # What many queues cost by their jobs' places in the table alone.
+    # This case isolates one cost of many queues: consecutive jobs lie far apart in the table.
     spread[SCATTERED] = (1, 1, max(map(int, options.queues.split(","))))
     most = max(spread, key=lambda name: spread[name][0])
     with opened(options, say) as ground, ExitStack() as stack:
@@ -50,7 +50,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             return emptied(cases[name], jobs)
 
         rates = in_turns(list(spread), options.rounds, one)
-        rows = told(rates, "1 queue", say)
+        rows = rate_rows(rates, "1 queue", say)
 
         def cost(name: str, number: int) -> job_cost.Round:
             return job_cost.measure(ground, options.processes, jobs, queues=spread[name][0])

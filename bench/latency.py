@@ -1,9 +1,9 @@
 """From a job's commit to the start of its handler, on an idle system.
 
-One producer, in a process of its own, adds a job at a time with a pause of some milliseconds before each; its clock
-is read when its commit has returned, the handler's first thing is to read the same clock. What it is compared with is
-the least that LISTEN allows: a bare asyncpg loop that claims when it is notified. Everybody is alone on the server
-while measured, and started anew each round. The first jobs of a round are left out: connections warm up.
+A producer in its own process adds one job at a time, with a pause of some milliseconds before each. It reads the clock
+when its commit returns, and the handler reads the same clock in its first line. The baseline is the fastest that LISTEN
+allows: a bare asyncpg loop that claims when it is notified. Each queue is alone on the server and is restarted for each
+round. The first jobs of a round warm up the connections and are not counted.
 """
 
 import argparse
@@ -21,9 +21,9 @@ import psycopg
 
 from bench import hops
 from bench.drain import against, peers
-from bench.ground import Ground, in_turns, opened, place, until
+from bench.ground import Ground, in_turns, opened, server_options, until
 from bench.jobs import SOCKET, mark
-from bench.peers.crew import Crew, tell
+from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
 from bench.report import Chart, Report, Say, Shown, Table
@@ -34,7 +34,7 @@ HELP: Final = "from a job's commit to its handler's start on an idle system, aga
 _WARM: Final = 20
 _DEADLINE_S: Final = 60.0
 _PAUSE_MS: Final = (5.0, 25.0)
-# Where everybody polls and nobody listens, a job may wait for seconds.
+# These peers get fewer jobs: when a queue polls instead of listening, a job may wait for seconds.
 _SLOW: Final = {"oban": 40, "procrastinate": 200}
 
 
@@ -50,14 +50,14 @@ class Round:
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 300, or 1000 if --full)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
     against(parser)
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Measure everybody in turns."""
+    """Measure the service and its peers in turns."""
     jobs = options.jobs or (1000 if options.full else 300)
     others = peers(options, say)
     own = install(PEERS["service"], say)
@@ -79,7 +79,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 def service_round(ground: Ground, own: Installed, jobs: int, processes: int, database: str) -> Round:
-    """The service gets so many jobs of the producer *own*."""
+    """Measure one round of the service, with jobs from the producer *own*."""
     with (
         ground.database(database) as url,
         psycopg.connect(url, autocommit=True) as watch,
@@ -88,19 +88,19 @@ def service_round(ground: Ground, own: Installed, jobs: int, processes: int, dat
     ):
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         kind = {"BENCH_KIND": mark.kind}
-        sent = tell(own, "produce", url, jobs + _WARM, *_PAUSE_MS, env=kind)["sent"]
+        sent = run_command(own, "produce", url, jobs + _WARM, *_PAUSE_MS, env=kind)["sent"]
         return _round(sent, ear.heard(len(sent), _DEADLINE_S))
 
 
 def peer_round(ground: Ground, peer: Installed, jobs: int, database: str) -> Round:
-    """A peer gets so many jobs of its own producer."""
+    """Measure one round of a peer, with jobs from its own producer."""
     with ground.database(database, schema=False) as url:
-        tell(peer, "setup", url)
-        # One process: with more, several would ask for the one job there is.
+        run_command(peer, "setup", url)
+        # Use one process, because several would compete for the only job.
         with Crew(peer, url, processes=1, concurrency=10, mode="latency") as crew:
             crew.go()
             time.sleep(0.5)
-            sent = tell(peer, "produce", url, jobs + _WARM, *_PAUSE_MS)["sent"]
+            sent = run_command(peer, "produce", url, jobs + _WARM, *_PAUSE_MS)["sent"]
             return _round(sent, crew.seen(len(sent), _DEADLINE_S))
 
 
@@ -111,7 +111,7 @@ def _round(sent: list[int], seen: dict[int, int]) -> Round:
 
 
 class Ear:
-    """Hears by datagrams when handlers start. They are read at once: only a few may wait before senders do."""
+    """Receives the start times of handlers as datagrams. It reads at once, because a few unread ones block senders."""
 
     def __init__(self) -> None:
         self._place = tempfile.TemporaryDirectory(prefix="bench-ear-")
@@ -133,7 +133,7 @@ class Ear:
         self._place.cleanup()
 
     def heard(self, count: int, deadline_s: float) -> dict[int, int]:
-        """Nanoseconds at which each of so many jobs started."""
+        """Wait until *count* jobs have started. Return their start times in nanoseconds."""
         deadline = time.monotonic() + deadline_s
         while len(self._found) < count:
             if time.monotonic() > deadline:
@@ -212,12 +212,12 @@ def _report(
 
 
 def _steps(steps: dict[str, float], service_ms: float, bare_ms: float) -> Table:
-    """What both are made of; what is left is Python: of the parent, of the worker, of the loop."""
+    """The table of steps. The time that they do not explain is Python code in the parent, worker or bare loop."""
     ours, theirs = steps["notice"] + steps["wake"] + steps["by id"], steps["notice"] + steps["claim"]
     row = [(step, f"{took:.2f}", "") for step, took in steps.items()]
     return Table(
         "what a start is made of",
-        ("step, p50 after a pause", "ms", "the rest"),
+        ("step, p50 after a pause", "ms", "measured p50 minus sum"),
         [
             *row,
             ("bare loop: notice + claim", f"{theirs:.2f}", f"{bare_ms - theirs:+.2f}"),

@@ -1,4 +1,4 @@
-"""What the figures were measured on, and what the processor was spent on."""
+"""Facts about the machine, and the processor time of processes."""
 
 import os
 import platform
@@ -67,7 +67,7 @@ def _cpu_model() -> str:
 
 
 def _fdatasync_ms(directory: Path, rounds: int = 30) -> float:
-    """What it costs here to make 8 KiB durable: the floor under every commit."""
+    """The time to make 8 KiB durable on this disk. No commit can be faster."""
     file = directory / "fdatasync"
     took = []
     fd = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)

@@ -1,8 +1,8 @@
-"""What a worker takes of memory beyond the pages it shares, and whether that grows with the jobs it has run.
+"""How much private memory a worker uses, and whether it grows with the number of jobs run.
 
-A worker is forked from a process that has imported everything; what is its own is what it has written since: the
-private pages of /proc/PID/smaps_rollup (USS). PSS counts shared pages by their share. The baseline is what a fresh
-Python process takes that has imported the same.
+A worker is forked from a process that has imported everything. Its private memory is the pages that it has written
+since (USS, from /proc/PID/smaps_rollup). PSS adds its share of the shared pages. The baseline is a fresh Python process
+with the same imports.
 """
 
 import argparse
@@ -15,7 +15,7 @@ from typing import Final
 import psycopg
 
 from bench.emptying import SETTINGS, add
-from bench.ground import opened, place, row, until
+from bench.ground import opened, row, server_options, until
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import ROOT, BenchService
 
@@ -26,13 +26,13 @@ _MIB: Final = 2**20
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs run (default: 200000, or 1000000 if --full)")
-    parser.add_argument("--steps", type=int, default=5, metavar="N", help="looks (default: %(default)s)")
+    parser.add_argument("--steps", type=int, default=5, metavar="N", help="measurements (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=2, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Run jobs in steps, and look after each."""
+    """Run jobs in batches, and measure the memory after each."""
     jobs = options.jobs or (1_000_000 if options.full else 200_000)
     step = max(1, jobs // options.steps)
     looks: list[dict[str, float]] = []
@@ -63,7 +63,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     ]
     first, last = looks[1]["worker_uss"], looks[-1]["worker_uss"]
     most = max(look["worker_uss"] for look in looks)
-    table = Table("memory (MiB)", ("jobs run", "worker, its own", "worker, PSS", "parent, its own"), rows)
+    table = Table("memory (MiB)", ("jobs run", "worker, private", "worker, PSS", "parent, private"), rows)
     line = (
         f"memory: after {looks[-1]['jobs']:,.0f} jobs a worker uses {last:.1f} MiB besides shared pages "
         f"({last - first:+.1f} MiB since the first {looks[1]['jobs']:,.0f} jobs), {last / fresh:.2f} x as much as a "

@@ -1,7 +1,7 @@
-"""Jobs as applications have them: a payload of 2 kB, and an async handler that waits 5 ms, as for another service.
+"""Typical application jobs: a payload of 2 kB, and an async handler that waits 5 ms as if for another service.
 
-First each queue empties a backlog of them, as in `drain`. Then they come one at a time, about 65 a second, and the time
-to their start is measured as in `latency`.
+First each queue empties a backlog, as in `drain`. Then jobs arrive one at a time, about 65 a second, and the bench
+measures the time to their start, as in `latency`.
 """
 
 import argparse
@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from bench import drain, latency
-from bench.ground import in_turns, opened, place
+from bench.ground import in_turns, opened, server_options
 from bench.peers.env import install
 from bench.peers.registry import PEERS
 from bench.report import Chart, Report, Say, Shown, Table
@@ -25,15 +25,21 @@ AT_LEAST: Final = {"pgqueuer": 3.0, "procrastinate": 20.0}
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--jobs", type=int, default=30_000, metavar="N", help="of a backlog (default: %(default)s)")
-    parser.add_argument("--singles", type=int, default=300, metavar="N", help="one at a time (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="of each queue (default: %(default)s)")
+    parser.add_argument(
+        "--jobs", type=int, default=30_000, metavar="N", help="jobs in the backlog (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--singles", type=int, default=300, metavar="N", help="jobs added singly (default: %(default)s)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
+    parser.add_argument(
+        "--processes", type=int, default=4, metavar="N", help="workers per queue (default: %(default)s)"
+    )
     parser.add_argument(
         "--concurrency", type=int, default=200, metavar="N", help="jobs a process runs at once (default: %(default)s)"
     )
     drain.against(parser, (GRAPHILE, *AT_LEAST))
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -85,7 +91,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         )
         for name, rate in rates.items()
     ]
-    table = Table("mixed", ("", "jobs/s", "spread", "us workers", "us server", "service is", "p50 ms", "p99 ms"), rows)
+    table = Table(
+        "mixed", ("", "jobs/s", "spread", "worker CPU us", "server CPU us", "service / row", "p50 ms", "p99 ms"), rows
+    )
     say(table.markdown())
     shown = [
         Shown.at_least("mixed-rate", "handlers that wait 5 ms: jobs/s", least, name, ratios[name])

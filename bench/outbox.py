@@ -1,8 +1,9 @@
 """How fast the relay publishes, against a bare publisher to the same broker without a database.
 
-In turns, on the same servers: a relay empties an outbox that is full; and a loop of the broker's own client sends as
-many events of the same size, with as many on their way, each confirmed. What the relay does besides (reading the
-outbox, order per key, CloudEvents headers, a delete per confirmed event) is what the ratio shows.
+Two cases take turns on the same servers. In one, a relay empties a full outbox. In the other, the broker's own client
+sends as many events of the same size in a loop. Both have the same number of events in flight, and the broker confirms
+each. The ratio shows the relay's extra work: reading the outbox, keeping the order per key, CloudEvents headers, and
+deleting each confirmed event.
 
 Each runs in a process of its own. The relay's rate is taken from 10% to 90% of the events, as the table shows them.
 """
@@ -35,11 +36,11 @@ _DEADLINE_S: Final = 300.0
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--broker", choices=sorted(_SERVERS), action="append", help="which (default: each)")
-    parser.add_argument("--events", type=int, default=20_000, metavar="N", help="per run (default: %(default)s)")
+    parser.add_argument("--broker", choices=sorted(_SERVERS), action="append", help="broker to use (default: all)")
+    parser.add_argument("--events", type=int, default=20_000, metavar="N", help="events per run (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="pairs of runs (default: %(default)s)")
-    parser.add_argument("--batch", type=int, default=500, metavar="N", help="on their way (default: %(default)s)")
-    parser.add_argument("--bytes", type=int, default=200, metavar="N", help="of a payload (default: %(default)s)")
+    parser.add_argument("--batch", type=int, default=500, metavar="N", help="events in flight (default: %(default)s)")
+    parser.add_argument("--bytes", type=int, default=200, metavar="N", help="payload size (default: %(default)s)")
     parser.add_argument("--keys", type=int, default=5_000, metavar="N", help="keys; 0: none (default: %(default)s)")
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the servers' files go (default: temporary)")
 
@@ -64,10 +65,10 @@ def run(options: argparse.Namespace, say: Say) -> Report:
                 broker.stop()
                 if isinstance(broker, Rabbit):
                     broker.close()
-    told = "; ".join(
+    rates = "; ".join(
         f"{name} {one['relay']:,.0f} events/s, {one['ratio']}x a bare publisher" for name, one in figures.items()
     )
-    line = f"outbox: {told} ({options.batch} unconfirmed at once, {options.bytes} B each, {found['cores']} cores)"
+    line = f"outbox: {rates} ({options.batch} unconfirmed at once, {options.bytes} B each, {found['cores']} cores)"
     return Report(line, {"machine": found, "settings": vars(options) | {"dir": str(options.dir)}, "brokers": figures})
 
 
@@ -103,9 +104,9 @@ def _relay(url: str, broker: str, options: argparse.Namespace) -> float:
             "SUPERVISOR_OUTBOX_BATCH": str(options.batch),
             "SUPERVISOR_HEALTH_PORT": "off",
         }
-        said = tempfile.TemporaryFile()  # noqa: SIM115 - closed below
+        output = tempfile.TemporaryFile()  # noqa: SIM115 - closed below
         relay = subprocess.Popen(
-            [sys.executable, "-m", "supervisor", "relay"], env=env, stdin=subprocess.DEVNULL, stderr=said
+            [sys.executable, "-m", "supervisor", "relay"], env=env, stdin=subprocess.DEVNULL, stderr=output
         )
         try:
             seen: list[tuple[float, int]] = []
@@ -115,8 +116,8 @@ def _relay(url: str, broker: str, options: argparse.Namespace) -> float:
                 assert row is not None
                 seen.append((time.monotonic(), row[0]))
                 if relay.poll() is not None or time.monotonic() > deadline:
-                    said.seek(0)
-                    tail = said.read().decode(errors="replace")[-2000:]
+                    output.seek(0)
+                    tail = output.read().decode(errors="replace")[-2000:]
                     raise SystemExit(f"the relay did not empty the outbox, {seen[-1][1]} events are left: {tail}")
                 time.sleep(0.02)
             while conn.execute("select from supervisor.outbox limit 1").fetchone() is not None:
@@ -124,7 +125,7 @@ def _relay(url: str, broker: str, options: argparse.Namespace) -> float:
         finally:
             relay.terminate()
             relay.wait(30)
-            said.close()
+            output.close()
         began = next(at for at, left in seen if left <= count - count // 10)
         first = next(left for _, left in seen if left <= count - count // 10)
         return (first - seen[-1][1]) / max(1e-9, seen[-1][0] - began)

@@ -1,8 +1,8 @@
-"""What a job of `drain` is made of: processor time of each part by itself, in a worker and in the server.
+"""The processor time of each part of a `drain` job, in the worker and in the server.
 
-The parts are the worker's own (executor, scoreboard, counters, the statement work), called in turn in this process for
-batches of a backlog, with nothing else on the machine. In a drain four of them and their servers share the processors'
-caches, so that each part takes about half as long again there.
+This process calls the worker's own code (executor, scoreboard, counters, the statement `work`) part by part, on batches
+from a backlog. Nothing else runs on the machine. In a real drain, four workers and their backends share the processors'
+caches, so each part takes about 1.5 times as long.
 
     claim     in the server: rows found, locked, updated, sent. In the worker: rows decoded into jobs
     take      a run and an entry on the scoreboard for each job
@@ -52,7 +52,7 @@ class Found:
 
 
 def measure(url: str, batch: int, rounds: int) -> Found:
-    """The parts of so many batches; *url*: a migrated database."""
+    """Measure the parts over *rounds* batches. *url* is a migrated database."""
     add(url, batch * (rounds + _WARM))
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("vacuum (analyze) supervisor.job")
@@ -60,7 +60,7 @@ def measure(url: str, batch: int, rounds: int) -> Found:
 
 
 class _Sink:
-    """Where ended runs go."""
+    """Collects finished runs."""
 
     def __init__(self, batch: int) -> None:
         self.runs: list[Run] = []
@@ -140,7 +140,7 @@ async def _nothing() -> None:
 
 
 class _Clock:
-    """Adds what this process and the server's have spent since the last look."""
+    """Adds up the processor time that this process and its backend have used since the last reading."""
 
     def __init__(self, pid: int, spent: dict[tuple[str, str], float]) -> None:
         self._pid = pid

@@ -1,7 +1,7 @@
-"""How fast a backlog empties that was added while its queue was paused, against the same backlog without a pause.
+"""How fast a backlog empties after it was added to a paused queue, compared with a queue that was not paused.
 
-In each round one long transaction adds all jobs, as an import does, while the service is idle. Then the
-queue is resumed, if it was paused. The rate is that of the middle of the backlog (emptying.py).
+In each round one long transaction adds all jobs, as an import does, while the service is idle. Then the queue is
+resumed, if it was paused. The rate leaves out the first and the last tenth of the jobs (emptying.py).
 """
 
 import argparse
@@ -10,15 +10,15 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import NOTE, SETTINGS, compared, middle, told
-from bench.ground import Ground, in_turns, opened, place, until
+from bench.emptying import NOTE, SETTINGS, compared, middle, rate_rows
+from bench.ground import Ground, in_turns, opened, server_options, until
 from bench.jobs import noop
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import Summary, readable
 from supervisor.queues import pause_queue, resume_queue
 
-HELP: Final = "how fast a backlog empties that was added while its queue was paused"
+HELP: Final = "how fast a backlog empties after it was added to a paused queue"
 OPEN: Final = "not paused"
 PAUSED: Final = "paused, then resumed"
 AT_LEAST: Final = 0.9
@@ -28,11 +28,13 @@ _DEADLINE_S: Final = 180.0
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--jobs", type=int, metavar="N", help="per round (default: 100000, or 300000 if --full)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=12.0, metavar="N", help="of the import (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 100000, or 300000 if --full)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
+    parser.add_argument(
+        "--seconds", type=float, default=12.0, metavar="N", help="duration of the import (default: %(default)s)"
+    )
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -46,7 +48,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             return found
 
         rates = in_turns([OPEN, PAUSED], options.rounds, one)
-        rows = told(rates, OPEN, say)
+        rows = rate_rows(rates, OPEN, say)
         ratio = compared(PAUSED, OPEN, rates)
         line = (
             f"paused: a backlog of {jobs:,} jobs that was added under a pause empties at {ratio.median:.2f} x the rate "

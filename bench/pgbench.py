@@ -1,8 +1,8 @@
 """Plain SQL to compare with: a queue as one writes it by hand, drained by pgbench.
 
-One table, an index on what is queued, and per batch two statements, each its own commit: claim (up to BATCH rows,
-skipping locked ones, payloads sent to the client) and delete. No history, no leases, no retries, no Python. It is
-the ceiling for anything that does its work through two such commits per batch.
+It has one table and an index on the queued rows. A batch takes two statements, each with its own commit. The first
+claims up to BATCH unlocked rows and sends their payloads to the client. The second deletes them. There is no history,
+lease, retry or Python, so this is the upper limit for any queue with two such commits per batch.
 """
 
 import re
@@ -96,10 +96,10 @@ def _run(server: BenchServer, database: str, transactions: int) -> float:
             [str(_program(server)), *words.split(), "-f", script.name, database],
             capture_output=True, text=True, check=False,
         )  # fmt: skip
-    said = done.stdout + done.stderr
-    tps = re.search(r"^tps = ([0-9.]+) \(without initial connection time\)", said, re.MULTILINE)
-    if done.returncode != 0 or tps is None or "number of failed transactions: 0 " not in said:
-        raise RuntimeError(f"pgbench failed: {said.strip()[-800:]}")
+    output = done.stdout + done.stderr
+    tps = re.search(r"^tps = ([0-9.]+) \(without initial connection time\)", output, re.MULTILINE)
+    if done.returncode != 0 or tps is None or "number of failed transactions: 0 " not in output:
+        raise RuntimeError(f"pgbench failed: {output.strip()[-800:]}")
     return transactions * CLIENTS / float(tps[1])
 
 

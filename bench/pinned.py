@@ -1,9 +1,11 @@
 """Jobs a second and the time of a claim while an old snapshot elsewhere keeps every dead row.
 
-A transaction reads the queue and stays open. Then the service runs jobs in steps; during each its rate is taken (the
-middle of it, by the history), and after each some claims are timed: batches of ten by a session of the bench's own that
-keeps its marks as a worker does, each acknowledged. The baseline is the first step, before anything is dead; it is
-taken in databases of its own besides, since there is but one start in each.
+A transaction reads the queue and stays open. The service then runs jobs in stages, and the bench measures the rate of
+each stage from the history (emptying.py). After each stage it times some claims. For these, it opens its own session,
+keeps marks as a worker does, and claims and acknowledges batches of ten.
+
+The baseline is the first stage, which has no dead rows yet. A database is in that state only once, so the bench repeats
+this stage in extra databases.
 """
 
 import argparse
@@ -19,7 +21,7 @@ import psycopg
 
 from bench.drain import at_once
 from bench.emptying import SETTINGS, Case, add, emptied
-from bench.ground import Ground, opened, place, row, until
+from bench.ground import Ground, opened, row, server_options, until
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import percentile, readable
@@ -30,27 +32,27 @@ HELP: Final = "jobs a second and claim time under a pinned snapshot, over the jo
 _STEP: Final = 50_000
 _STAGES: Final = (0, 50_000, 200_000, 1_000_000)
 _BATCH: Final = 10
-_TIMES: Final = 3  # the first figure and the last are medians of so many
-_BEYOND: Final = 2_000  # what a service holds when it stops is not counted
+_TIMES: Final = 3  # the first figure and the last are medians of this many measurements
+_BEYOND: Final = 2_000  # extra jobs, because those that a service holds when it stops are not counted
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--jobs", type=int, metavar="N", help="processed (default: 200000, or 1000000 if --full)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="jobs to run (default: 200000, or 1000000 if --full)")
     parser.add_argument("--probes", type=int, default=1_000, metavar="N", help="claims timed (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Pin, and look at each stage."""
+    """Pin a snapshot, and measure each stage."""
     jobs = options.jobs or (1_000_000 if options.full else 200_000)
     stages = [stage for stage in _STAGES if stage < jobs] + [jobs]
     settings = {"processes": options.processes}
     window = min(_STEP, max(1_000, jobs // 3))
     looks: list[dict[str, float]] = []
     with opened(options, say) as ground, ExitStack() as stack:
-        # The start can be had but once in a database, and one measurement is none.
+        # One measurement of the start is too noisy, and each further one needs a fresh database.
         starts = [_start(ground, window, settings) for _ in range(_TIMES - 1)]
         url = stack.enter_context(ground.database("pinned"))
         stack.enter_context(pinned(url))
@@ -119,13 +121,13 @@ def _window(url: str, window: int, settings: dict[str, int]) -> float:
 
 
 def _run_through(url: str, watch: psycopg.Connection[Any], jobs: int, settings: dict[str, int]) -> None:
-    """Add so many jobs, and run all that are queued."""
+    """Add *jobs* jobs, and run all that are queued."""
     with BenchService(url, **SETTINGS, **settings) as service:
         while True:
             if jobs > 0:
                 add(url, min(jobs, 4 * _STEP))
                 jobs -= 4 * _STEP
-            # By its last id: looking through all that is dead, again and again, takes what the jobs need.
+            # Poll only the last id. Scanning the dead rows each time would take processor time from the jobs.
             last = row(watch, "select last_value from supervisor.job_id_seq")[0]
             until(watch, service, f"select not exists (select from supervisor.job where id = {last})", 300, 0.1)
             if jobs <= 0:

@@ -1,4 +1,4 @@
-"""A bare publisher: the broker's client in a loop, so many CloudEvents on their way, each confirmed; no database.
+"""A bare publisher: the broker's client keeps a fixed number of CloudEvents in flight, each confirmed. No database.
 
 `python -m bench.publisher nats nats://127.0.0.1:4222 20000 500 200` prints events a second.
 """
@@ -21,7 +21,7 @@ Send = Callable[[bytes], Awaitable[object]]
 
 
 async def make_topic(name: str, broker: str, topic: str) -> None:
-    """Where events go: a stream, or a queue."""
+    """Create the stream or queue that receives the events."""
     if name == "nats":
         client = await nats.connect(broker)
         await client.jetstream().add_stream(StreamConfig(name=topic, subjects=[topic]))

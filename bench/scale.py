@@ -1,14 +1,14 @@
 """How fast jobs are run by 1 to 64 workers on the same machine, and what a job costs then.
 
-Beyond the number of cores more workers bring nothing; what is to be seen is what they cost.
+More workers than cores add no speed. This bench shows what they cost.
 """
 
 import argparse
 from typing import Final
 
 from bench import job_cost
-from bench.emptying import compared, told
-from bench.ground import in_turns, opened, place
+from bench.emptying import compared, rate_rows
+from bench.ground import in_turns, opened, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
 
@@ -17,12 +17,12 @@ HELP: Final = "jobs a second by 1-64 workers, and what a job costs with each num
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--workers", metavar="N,...", help="default: 4,16,64, and 1,2,8,32 if --full")
     parser.add_argument(
-        "--jobs", type=int, default=200_000, metavar="N", help="jobs run a round (default: %(default)s)"
+        "--workers", metavar="N,...", help="numbers of workers (default: 4,16,64, and also 1,2,8,32 if --full)"
     )
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
-    place(parser)
+    parser.add_argument("--jobs", type=int, default=200_000, metavar="N", help="jobs per round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         )
     base, most = "4 workers" if 4 in counts else next(iter(names)), max(names, key=names.__getitem__)
     rates = {name: [one.rate for one in found] for name, found in rounds.items()}
-    rows = told(rates, base, say)
+    rows = rate_rows(rates, base, say)
     profiles = job_cost.medians(rounds)
     profile = job_cost.table(profiles)
     say(profile.markdown())

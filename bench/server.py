@@ -5,7 +5,7 @@
         psycopg.connect(server.conninfo("round_1"))
 
 Always true: fsync, full_page_writes and synchronous_commit are on. The server, its files and its port are gone
-when the block ends; a bench that is killed leaves a directory bench-pg-* in the temporary one.
+when the block ends. A bench that is killed leaves bench-pg-* in the temporary directory.
 """
 
 import os
@@ -89,7 +89,7 @@ class BenchServer:
         return self.conninfo(database)
 
     def drop(self, database: str) -> None:
-        """Drop it, whoever is connected."""
+        """Drop *database*, even if clients are connected."""
         self.execute(f"drop database {database} with (force)")
 
     def settings(self) -> dict[str, str]:
@@ -101,7 +101,7 @@ class BenchServer:
         return (self.home / "postgres.log").read_bytes()
 
     def cpu_s(self) -> float:
-        """Processor time so far, of the processes that have ended too."""
+        """The server's processor time so far, including processes that have ended."""
         while True:  # a process that ends between two readings is in neither
             own = machine.cpu_s(self.pid)
             living = sum(map(machine.cpu_s, machine.children(self.pid)))

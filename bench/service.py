@@ -23,7 +23,7 @@ class BenchService:
 
     Args:
         env: Variables for its handlers.
-        settings: By their names; everything else has its default.
+        settings: Settings of the service by name. All others keep their defaults.
     """
 
     def __init__(self, database_url: str, env: dict[str, str] | None = None, /, **settings: object) -> None:
@@ -63,7 +63,7 @@ class BenchService:
 
     @property
     def pid(self) -> int:
-        """The parent's."""
+        """The id of the parent process."""
         assert self._process is not None
         return self._process.pid
 
@@ -88,7 +88,7 @@ class BenchService:
         return {"workers": sum(map(machine.cpu_s, self.worker_pids())), "parent": machine.cpu_s(self.pid)}
 
     def wait(self) -> None:
-        """Wait until it has exited, having been signalled."""
+        """Wait until the service exits. The caller has already sent it a signal."""
         assert self._process is not None
         self._process.wait(STOP_DEADLINE_S)
 

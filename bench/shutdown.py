@@ -1,9 +1,9 @@
 """How soon after SIGTERM the jobs that a service holds and has not started are claimable again.
 
-Workers are warm, so each has claimed ahead; then come jobs that take a second. When every worker runs as many as it may
-and holds more, the service gets SIGTERM, and the database is asked until no more jobs are leased than run: what anybody
-else would see. Asking adds up to a millisecond or two. Without this they would come back when their lease had passed,
-which is the baseline.
+Short jobs warm up the workers, so that each claims ahead. Jobs of 1.5 seconds follow. When every worker has filled its
+slots and holds more jobs, the service gets SIGTERM. The bench then polls the database until only the running jobs are
+leased, as any other client would see it. Polling adds up to two milliseconds. The baseline is the length of the lease:
+the jobs would wait that long if the service did not give them back.
 """
 
 import argparse
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import psycopg
 
-from bench.ground import Ground, opened, place, row, until
+from bench.ground import Ground, opened, row, server_options, until
 from bench.jobs import hold
 from bench.report import Report, Say, Shown, Table
 from bench.service import BenchService
@@ -33,12 +33,14 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--concurrency", type=int, default=10, metavar="N", help="jobs a worker runs at once (default: %(default)s)"
     )
-    parser.add_argument("--prefetch", type=int, default=40, metavar="N", help="claimed ahead (default: %(default)s)")
-    place(parser)
+    parser.add_argument(
+        "--prefetch", type=int, default=40, metavar="N", help="jobs claimed ahead (default: %(default)s)"
+    )
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Stop it again and again."""
+    """Start and stop the service once per round."""
     rounds = options.rounds or (20 if options.full else 5)
     found = []
     with opened(options, say) as ground:
@@ -68,7 +70,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 def _round(ground: Ground, options: argparse.Namespace, database: str) -> tuple[float, float]:
-    """Seconds until they are claimable, and how many there were."""
+    """Return the seconds until the unstarted jobs are claimable, and their number."""
     running = options.processes * options.concurrency
     settings = {"processes": options.processes, "concurrency": options.concurrency, "prefetch": options.prefetch}
     with (
@@ -91,7 +93,7 @@ def _round(ground: Ground, options: argparse.Namespace, database: str) -> tuple[
 
 
 def _full(watch: psycopg.Connection[Any], service: BenchService, running: int) -> int:
-    """Wait until all workers run long jobs and hold more; how many jobs are held."""
+    """Wait until all workers run long jobs and hold more. Return the number of held jobs."""
     deadline = time.monotonic() + _DEADLINE_S
     while time.monotonic() < deadline:
         service.check()

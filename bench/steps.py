@@ -1,4 +1,4 @@
-"""Jobs of ten steps: how many steps a second, and how soon a job goes on when its worker is killed.
+"""Jobs of ten steps: how many steps a second, and how soon a job resumes after its worker is killed.
 
 The first part empties a backlog of jobs whose steps do nothing, so what is left is the cost of storing them. The clock
 of the service runs from the commit of the jobs to the empty queue; that of the others from their first step to their
@@ -8,8 +8,8 @@ In the second part each job has many steps of 100 ms, and half of the slots are 
 killed with SIGKILL. The clock runs until each of its jobs has started its next step, in any process. A process of
 another system is started again at once, as a process manager would do.
 
-In the third part one job after the other waits on an idle service: for a signal, whose clock starts when its commit
-returns, or until a time.
+In the third part, one job at a time waits on an idle service, for a signal or until a given time. For a signal, the
+clock starts when the signal's commit returns.
 """
 
 import argparse
@@ -23,10 +23,10 @@ from typing import Final
 import psycopg
 
 from bench.emptying import NOTE
-from bench.ground import Ground, in_turns, opened, place, until
+from bench.ground import Ground, in_turns, opened, server_options, until
 from bench.jobs import SOCKET, steps, woken
 from bench.latency import Ear
-from bench.peers.crew import Crew, tell
+from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import DURABLE, PEERS
 from bench.peers.shell import LONG_STEPS, MARKS, STEPS
@@ -50,26 +50,32 @@ Marks = dict[int, tuple[int, int]]
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 2000, or 5000 if --full)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument(
-        "--kills", type=int, default=5, metavar="N", help="workers killed of each (default: %(default)s)"
+        "--kills", type=int, default=5, metavar="N", help="workers to kill in each system (default: %(default)s)"
     )
     parser.add_argument(
-        "--waits", type=int, default=30, metavar="N", help="for a signal, and for a time (default: %(default)s)"
+        "--waits",
+        type=int,
+        default=30,
+        metavar="N",
+        help="waits for a signal, and as many for a time (default: %(default)s)",
     )
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="of each (default: %(default)s)")
+    parser.add_argument(
+        "--processes", type=int, default=4, metavar="N", help="workers per system (default: %(default)s)"
+    )
     parser.add_argument("--concurrency", type=int, default=50, metavar="N", help="jobs at once (default: %(default)s)")
     parser.add_argument(
         "--against",
         default=",".join(DURABLE),
         metavar="NAME,...",
-        help="others to run beside it; or none (%(default)s)",
+        help="peers to compare with, or none (default: %(default)s)",
     )
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Measure everybody in turns, then kill."""
+    """Measure the service and its peers in turns, then kill."""
     jobs = options.jobs or (5000 if options.full else 2000)
     others = _others(options.against, say)
     settings = {"processes": options.processes, "concurrency": options.concurrency}
@@ -90,7 +96,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         for name, other in others.items():
             waits[name] = _kill_peer(ground, other, options.processes, options.kills)
         for name, took in waits.items():
-            say(f"{name}: {len(took)} jobs went on after {readable(percentile(took, 50))} s")
+            say(f"{name}: {len(took)} jobs resumed after {readable(percentile(took, 50))} s")
         woke = _wake(ground, options.waits)
         return _report(ground, rates, waits, woke, others, {**settings, "jobs": jobs, "kills": options.kills}, say)
 
@@ -132,8 +138,8 @@ def _service(ground: Ground, jobs: int, settings: dict[str, int], database: str)
 
 def _peer(ground: Ground, peer: Installed, jobs: int, settings: dict[str, int], database: str) -> float:
     with ground.database(database, schema=False) as url:
-        tell(peer, "setup", url)
-        tell(peer, "fill", url, jobs)
+        run_command(peer, "setup", url)
+        run_command(peer, "fill", url, jobs)
         with Crew(peer, url, **settings, mode="drain") as crew:
             crew.go()
             return jobs * STEPS / crew.drained(jobs * STEPS, _DEADLINE_S)
@@ -182,20 +188,20 @@ def _kill_workers(ground: Ground, processes: int, kills: int) -> list[float]:
 
 def _kill_peer(ground: Ground, peer: Installed, processes: int, kills: int) -> list[float]:
     with ground.database("kills", schema=False) as url:
-        tell(peer, "setup", url)
-        tell(peer, "fill", url, _long_jobs(processes))
+        run_command(peer, "setup", url)
+        run_command(peer, "fill", url, _long_jobs(processes))
         with Crew(peer, url, processes=processes, concurrency=_RUNNING, mode="latency") as crew:
             crew.go()
             return [took for _ in range(kills) for took in _next_steps(crew.marks, crew.replace, lambda: None)]
 
 
 def _long_jobs(processes: int) -> int:
-    """So many jobs that those of a killed process find free slots."""
+    """The number of jobs that fills half of the slots, so that those of a killed process find free ones."""
     return processes * _RUNNING // 2
 
 
 def _next_steps(marks: Callable[[], Marks], kill: Callable[[int], int], check: Callable[[], None]) -> list[float]:
-    """Kill a process in the middle of its jobs; the seconds until each of them has started its next step."""
+    """Kill a process while it runs jobs. Return the seconds until each of them has started its next step."""
     deadline = time.monotonic() + _DEADLINE_S
     while not (busy := _running(marks())):
         check()
@@ -206,7 +212,7 @@ def _next_steps(marks: Callable[[], Marks], kill: Callable[[int], int], check: C
     busy = _running(marks()) or busy
     victim = random.choice(sorted(busy))
     killed = kill(victim)
-    time.sleep(0.05)  # what it had told until then arrives
+    time.sleep(0.05)  # let its last reports arrive
     jobs = _running({mark: seen for mark, seen in marks().items() if seen[0] <= killed}, killed).get(victim, set())
     while True:
         again: dict[int, int] = {}
@@ -217,7 +223,7 @@ def _next_steps(marks: Callable[[], Marks], kill: Callable[[int], int], check: C
             return [(at - killed) / 1e9 for at in again.values()]
         check()
         if time.monotonic() > deadline:
-            raise RuntimeError(f"{len(jobs) - len(again)} jobs of a killed process have not gone on")
+            raise RuntimeError(f"{len(jobs) - len(again)} jobs of a killed process have not resumed")
         time.sleep(0.01)
 
 
@@ -246,12 +252,12 @@ def _wake(ground: Ground, count: int) -> dict[str, list[float]]:
         BenchService(url, {SOCKET: str(heard.path)}) as service,
     ):
 
-        def went_on(n: int) -> float:
+        def resumed_at(n: int) -> float:
             deadline = time.monotonic() + _DEADLINE_S
             while n * MARKS not in heard.marks():
                 service.check()
                 if time.monotonic() > deadline:
-                    raise RuntimeError(f"job {n} has not gone on")
+                    raise RuntimeError(f"job {n} has not resumed")
                 time.sleep(0.001)
             return heard.marks()[n * MARKS][0] / 1e9
 
@@ -263,12 +269,12 @@ def _wake(ground: Ground, count: int) -> dict[str, list[float]]:
             time.sleep(random.uniform(0.1, 0.3))
             send(conn, f"bench:{n}")
             sent = time.monotonic()
-            found["signal"].append((went_on(n) - sent) * 1000)
+            found["signal"].append((resumed_at(n) - sent) * 1000)
         for n in range(count, 2 * count):
             due_in = random.uniform(0.3, 0.6)
             due = time.monotonic() + due_in
             woken.enqueue(conn, n, time.time() + due_in)
-            found["time"].append((went_on(n) - due) * 1000)
+            found["time"].append((resumed_at(n) - due) * 1000)
         return found
 
 
@@ -284,7 +290,7 @@ def _report(
     wait = {name: {"p50": percentile(took, 50), "p99": percentile(took, 99)} for name, took in waits.items()}
     table = Table(
         "steps",
-        ("", "steps/s", "spread", "service is", "next step after SIGKILL", "p99"),
+        ("", "steps/s", "spread", "service / row", "next step after SIGKILL", "p99"),
         [
             (
                 f"{name} {others[name].version}" if name in others else name,
@@ -299,7 +305,7 @@ def _report(
     )
     later = Table(
         "waits",
-        ("a job goes on after", "p50 ms", "p99 ms"),
+        ("a job resumes after", "p50 ms", "p99 ms"),
         [(f"a {what}", f"{percentile(took, 50):.1f}", f"{percentile(took, 99):.1f}") for what, took in woke.items()],
     )
     slowest = max(percentile(took, 50) for took in woke.values())

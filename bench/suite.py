@@ -1,8 +1,8 @@
-"""All benches in one run, and the page that is made of it: `python -m bench all --out docs/benchmarks.md`.
+"""Runs all benches and writes their page: `python -m bench all --out docs/benchmarks.md`.
 
-Each bench runs by itself, one after the other, with the arguments of suite.toml, and gives its tables, its chart and
-what was promised of it. The page is benchmarks.md.in with these put in; what bounds a figure that was not reached is
-told from suite.toml, only where it was not. Nothing else on the page is written by hand.
+The benches run one after another, with the arguments in suite.toml. Each returns its tables, chart and targets, which
+fill the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and the reason for each
+missed target. Everything else on the page is generated.
 
 Each section names its own machine and targets. So `--only` replaces some sections and keeps the others.
 
@@ -22,7 +22,7 @@ from typing import Any, Final
 from bench.chart import draw
 from bench.report import Bench, Report, Say, Shown, Table, as_dict
 
-HELP: Final = "all benches one after the other (about an hour), and docs/benchmarks.md made of them"
+HELP: Final = "run all benches (about an hour) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
@@ -32,20 +32,22 @@ _HERE: Final = Path(__file__).resolve().parent
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of the suite."""
-    parser.add_argument("--out", type=Path, default=Path("docs/benchmarks.md"), metavar="FILE", help="the page")
-    parser.add_argument("--charts", type=Path, metavar="DIR", help="for charts (default: benchmarks/ beside the page)")
+    parser.add_argument("--out", type=Path, default=Path("docs/benchmarks.md"), metavar="FILE", help="page to write")
+    parser.add_argument(
+        "--charts", type=Path, metavar="DIR", help="where charts go (default: benchmarks/ beside the page)"
+    )
     parser.add_argument(
         "--readme", type=Path, metavar="FILE", help="put the headline figures between this file's marks"
     )
-    parser.add_argument("--figures", type=Path, metavar="FILE", help="all figures, as JSON")
+    parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
-    parser.add_argument("--peers", default="all", metavar="PEER,...", help="of the benches that have peers; or none")
-    parser.add_argument("--small", action="store_true", help="at sizes that show nothing: a test of the suite itself")
+    parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
+    parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the servers' files go (default: temporary)")
 
 
 def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> int:
-    """Run them and write the page; 0 if all could measure."""
+    """Run the benches and write the page. Return 0 if all succeeded."""
     plan = tomllib.loads((_HERE / "suite.toml").read_text())
     names = list(filter(None, options.only.split(","))) or list(plan["run"])
     if unknown := [name for name in names if name not in benches]:
@@ -90,15 +92,17 @@ def _write(
         text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), "", _wrapped(report.line), ""]
         for table in report.tables:
             text += [table.markdown(), ""]
+        if legend := plan["legend"].get(name):
+            text += [*(_wrapped(f"* {entry}", "  ") for entry in legend), ""]
         if report.chart is not None:
             file = charts / f"{name}.svg"
             draw(report.chart, file)
             text += [f"![{report.chart.title}]({file.relative_to(options.out.parent)})", ""]
         if report.shown:
-            text += [_promised(report.shown), "", *_missed(report.shown, plan["bounds"])]
+            text += [_target_table(report.shown), "", *_missed(report.shown, plan["bounds"])]
         sections[name] = "\n".join([*text, _wrapped(f"`python -m bench {commands[name]}`. {_machine(report.figures)}")])
     for name, error in failed.items():
-        sections[name] = f"## {name}\n\nIt could not measure: `{error}`"
+        sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
     sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
     filled = (_HERE / "benchmarks.md.in").read_text().replace("{{targets}}", _targets(sections))
     options.out.write_text(filled.replace("{{sections}}", "\n\n".join(sections.values())))
@@ -110,7 +114,7 @@ def _write(
 
 
 def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
-    """What *text* says of each bench, by its name."""
+    """The part of *text* for each bench, by the bench's name."""
     return {found[1]: found[0].rstrip() for found in pattern.finditer(text)}
 
 
@@ -132,7 +136,7 @@ def _wrapped(text: str, indent: str = "") -> str:
     return textwrap.fill(text, 118, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-def _promised(shown: Sequence[Shown]) -> str:
+def _target_table(shown: Sequence[Shown]) -> str:
     rows = [(one.figure, one.wanted, one.measured, "yes" if one.reached else "**no**") for one in shown]
     return Table("", ("target", "wanted", "measured", "reached"), rows).markdown()
 

@@ -1,8 +1,8 @@
-"""Minutes at full rate: whether the tables stay as they are, and whether looking after them stalls anybody.
+"""Minutes at full rate: whether the tables grow, and whether their maintenance stalls the workers.
 
-Jobs are added as fast as they are run, for as long as --minutes says. Seen at even times: the rate, the share of
-updates that were HOT, how large the queue's table and its indexes are, how many dead rows there are, how often
-vacuums were at them, and the WAL. Under the same load then partitions and indexes are renewed (care.py).
+The bench adds jobs as fast as they run, for --minutes. At regular intervals it samples the rate, the share of HOT
+updates, the sizes of the job table and its indexes, the dead rows, the vacuums and the WAL. Then it renews partitions
+and indexes under the same load (care.py).
 """
 
 import argparse
@@ -17,9 +17,9 @@ from typing import Final, Self
 
 import psycopg
 
-from bench.care import INDEXES, Care, look_after, ms, pause_ms
+from bench.care import INDEXES, Care, maintain, ms, pause_ms
 from bench.emptying import SETTINGS, add
-from bench.ground import Conn, Ground, opened, place, row, until
+from bench.ground import Conn, Ground, opened, row, server_options, until
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import readable
@@ -35,7 +35,7 @@ _LOOKS: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What was seen at one time; counts are since the start of the database."""
+    """One sample. The counters start when the database is created."""
 
     at: float
     finished: int
@@ -50,7 +50,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """From one look to the next: jobs a second, the share of HOT updates, bytes of WAL per job."""
+    """From one sample to the next: jobs a second, the share of HOT updates, bytes of WAL per job."""
 
     rate: float
     hot: float
@@ -58,7 +58,7 @@ class Step:
 
     @classmethod
     def between(cls, one: Look, other: Look) -> "Step":
-        """What went on between two looks."""
+        """Compute the figures between two samples."""
         finished = other.finished - one.finished
         if finished <= 0:
             raise RuntimeError(f"no job finished from second {one.at:.0f} to {other.at:.0f}")
@@ -71,14 +71,16 @@ class Step:
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--minutes", type=float, metavar="N", help="at full rate (default: 2, or 60 if --full)")
-    parser.add_argument("--partitions", type=int, default=20, metavar="N", help="made, dropped (default: %(default)s)")
+    parser.add_argument("--minutes", type=float, metavar="N", help="time at full rate (default: 2, or 60 if --full)")
+    parser.add_argument(
+        "--partitions", type=int, default=20, metavar="N", help="partitions to create and drop (default: %(default)s)"
+    )
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Load, look, and look after the tables."""
+    """Apply the load, take samples, then maintain the tables."""
     seconds = (options.minutes or (60 if options.full else 2)) * 60
     looks: list[Look] = []
     with (
@@ -96,7 +98,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             feeder.check()
             looks.append(_look(watch, began))
         before = looks[-1].finished
-        found = look_after(watch, options.partitions, say)
+        found = maintain(watch, options.partitions, say)
         feeder.check()
         after = _finished(watch)
         feeder.stop()
@@ -126,16 +128,16 @@ class Feeder:
         self._thread.join()
 
     def check(self) -> None:
-        """Raise what has stopped it."""
+        """Raise if an error has stopped the feeder."""
         if self._error is not None:
-            raise RuntimeError("nothing is added any more") from self._error
+            raise RuntimeError("the feeder has stopped adding jobs") from self._error
 
     def _run(self) -> None:
         try:
             with psycopg.connect(self._url, autocommit=True) as conn:
                 added = 0
                 while not self._over.is_set():
-                    # By ids, which a sequence gives out one after the other: counting would cost what is measured.
+                    # Ids are consecutive, so they give the backlog. Counting rows would slow the service down.
                     if added - _finished(conn) < _QUEUED:
                         add(self._url, _ADDED)
                         added = row(conn, "select last_value from supervisor.job_id_seq")[0]
@@ -176,7 +178,7 @@ def _report(
     ground: Ground, looks: Sequence[Look], care: Care, pauses: dict[str, float], processes: int, say: Say
 ) -> Report:
     steps = [Step.between(*two) for two in pairwise(looks)]
-    # Half of the time is a while for vacuums to come round; what grew by then grows no more.
+    # The first half gives vacuums time to catch up. After it, nothing should grow.
     half = len(steps) // 2
     start, end = (
         statistics.median([step.rate for step in some]) for some in (steps[: half // 2], steps[-(half // 2) :])
@@ -204,7 +206,7 @@ def _report(
         [
             ("partitions made", f"{len(care.made_s)}, each in {ms(care.made_s)}"),
             ("partitions dropped", f"{len(care.dropped_s)}, each in {ms(care.dropped_s)}"),
-            ("tries to drop given up for others' locks", str(care.refused)),
+            ("drops that could not get their lock", str(care.refused)),
             *(
                 (f"{name} rebuilt", f"in {one.seconds:.1f} s, from {one.before_mb:.0f} MB to {one.after_mb:.0f} MB")
                 for name, one in care.rebuilt.items()
@@ -240,5 +242,5 @@ def _report(
 
 
 def _grown(values: Sequence[float], half: int) -> float:
-    """The most in the second half, in that of the first."""
+    """The maximum of the second half, divided by that of the first."""
     return max(values[half + 1 :]) / max(1, *values[: half + 1])

@@ -1,7 +1,7 @@
 """What a plain `def` handler costs beyond its own work: processor time of the workers per job.
 
 Each job burns half a millisecond of processor time, measured in its own thread. What the workers use beyond that is the
-overhead: claiming, the hand-over to a thread and back, and storing the end. The same work in an `async def` handler
+overhead: claiming, the hand-over to a thread and back, and storing the outcome. The same work in an async handler
 needs no thread, so the difference is what the hand-over costs.
 """
 
@@ -10,7 +10,7 @@ from typing import Final
 
 import psycopg
 
-from bench.ground import Ground, in_turns, opened, place, until
+from bench.ground import Ground, in_turns, opened, server_options, until
 from bench.jobs import burn, burn_on_loop
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
@@ -25,13 +25,13 @@ _DEADLINE_S: Final = 300.0
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--jobs", type=int, metavar="N", help="per round (default: 10000, or 40000 if --full)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 10000, or 40000 if --full)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=2, metavar="N", help="workers (default: %(default)s)")
     parser.add_argument(
         "--concurrency", default="1,10", metavar="N,...", help="jobs a worker runs at once (default: %(default)s)"
     )
-    place(parser)
+    server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
@@ -51,7 +51,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         worst = max(found.values(), key=lambda one: one.median)
         table = Table(
             "sync",
-            ("jobs in a worker", "us a job beyond its own work", "spread", "the same without a thread"),
+            ("jobs in a worker", "overhead per job, CPU us", "spread", "the same without a thread"),
             [
                 (name, f"{one.median:.0f}", f"{one.low:.0f}-{one.high:.0f}", f"{Summary.of(on_loop[name]).median:.0f}")
                 for name, one in found.items()

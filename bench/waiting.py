@@ -1,4 +1,4 @@
-"""Jobs that wait in a step for a signal that never comes: for benches that ask what such jobs cost others."""
+"""Jobs that wait in a step for a signal that never comes. Benches use them to measure what waiting jobs cost."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ _DEADLINE_S: Final = 600.0
 
 
 def let_wait(url: str, count: int) -> None:
-    """Add so many jobs, and run a service until all of them wait."""
+    """Add *count* jobs, and run a service until all of them wait."""
     with (
         psycopg.connect(url, autocommit=True) as conn,
         BenchService(url, concurrency=100) as service,

@@ -1,4 +1,4 @@
-"""What the jobs of a bench carry, and how long their handlers wait. Processes get it by their environment."""
+"""The payload of a bench's jobs and the wait of their handlers. Processes read both from their environment."""
 
 import random
 from dataclasses import dataclass

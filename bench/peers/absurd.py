@@ -1,7 +1,7 @@
 """absurd: tasks of steps.
 
-Its workers take the tasks of a dead one when their claims have expired: after 120 s by default. That is 5 s here, where
-a process is killed.
+Its workers take over the tasks of a dead worker when the claims expire, by default after 120 s. The bench sets 5 s when
+it kills processes.
 """
 
 import asyncio

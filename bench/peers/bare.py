@@ -1,7 +1,7 @@
 """Bare loops by asyncpg: what a queue costs without handlers, fencing, retries or history.
 
-`drain`: claim up to 50 rows of the plain table, delete them, and again: two commits. `latency`: LISTEN, and at a
-notification one claim.
+In `drain`, the loop claims up to 50 rows of the plain table and deletes them, in two commits. In `latency`, it listens
+and claims once for each notification.
 """
 
 import asyncio

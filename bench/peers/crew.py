@@ -14,8 +14,10 @@ _READY_S: Final = 60.0
 _COMMAND_S: Final = 300.0
 
 
-def tell(peer: Installed, command: str, url: str, *words: object, env: dict[str, str] | None = None) -> dict[str, Any]:
-    """Run one of a peer's commands to its end; what it answered.
+def run_command(
+    peer: Installed, command: str, url: str, *words: object, env: dict[str, str] | None = None
+) -> dict[str, Any]:
+    """Run one of a peer's commands and return its answer.
 
     Raises:
         RuntimeError: it failed.
@@ -33,7 +35,7 @@ def tell(peer: Installed, command: str, url: str, *words: object, env: dict[str,
 
 
 class Crew:
-    """Workers of a peer: ready inside the block, at work from `go()` on, killed at its end."""
+    """The workers of a peer. They are ready inside the block, start at `go()`, and are killed when the block ends."""
 
     def __init__(self, peer: Installed, url: str, *, processes: int, concurrency: int, mode: str) -> None:
         self._peer = peer
@@ -41,11 +43,11 @@ class Crew:
         self._count = processes
         self._processes: list[subprocess.Popen[str]] = []
         self._lock = threading.Lock()
-        self._told: dict[int, dict[str, int]] = {}
+        self._progress: dict[int, dict[str, int]] = {}
         self._seen: dict[int, int] = {}
         self._by: dict[int, int] = {}
         self._ready = 0
-        self._said: list[str] = []
+        self._output: list[str] = []
 
     def __enter__(self) -> Self:
         try:
@@ -71,12 +73,12 @@ class Crew:
         return process
 
     def go(self) -> None:
-        """Let all begin."""
+        """Let all workers start."""
         for process in self._processes:
             _let_go(process)
 
     def replace(self, number: int) -> int:
-        """Kill a process with SIGKILL, and start another one at once; when it was killed, in nanoseconds."""
+        """Kill a process with SIGKILL and replace it at once. Return the time of the kill in nanoseconds."""
         killed = time.monotonic_ns()
         self._processes[number].kill()
         self._processes[number].wait(10)
@@ -90,20 +92,22 @@ class Crew:
             return {mark: (at, self._by[mark]) for mark, at in self._seen.items()}
 
     def drained(self, count: int, deadline_s: float) -> float:
-        """Wait until so many jobs were run; seconds from the first one's start to the last one's."""
-        self._wait(lambda: sum(one["done"] for one in self._told.values()) >= count, deadline_s, f"run {count} jobs")
+        """Wait until *count* jobs have run. Return the seconds from the first start to the last."""
+        self._wait(
+            lambda: sum(one["done"] for one in self._progress.values()) >= count, deadline_s, f"run {count} jobs"
+        )
         with self._lock:
-            first = min(one["first"] for one in self._told.values())
-            last = max(one["last"] for one in self._told.values())
+            first = min(one["first"] for one in self._progress.values())
+            last = max(one["last"] for one in self._progress.values())
         return (last - first) / 1e9
 
     def done(self) -> int:
-        """Jobs run so far, as far as told."""
+        """The number of jobs that the workers have reported so far."""
         with self._lock:
-            return sum(one["done"] for one in self._told.values())
+            return sum(one["done"] for one in self._progress.values())
 
     def seen(self, count: int, deadline_s: float) -> dict[int, int]:
-        """Wait until so many jobs were started; when each was, in nanoseconds."""
+        """Wait until *count* jobs have started. Return their start times in nanoseconds."""
         self._wait(lambda: len(self._seen) >= count, deadline_s, f"start {count} jobs")
         with self._lock:
             return dict(self._seen)
@@ -121,7 +125,7 @@ class Crew:
             ended = [process.returncode for process in self._processes if process.poll() is not None]
             if ended or time.monotonic() > deadline:
                 why = f"exited with {ended[0]}" if ended else f"did not within {deadline_s:g} s"
-                raise RuntimeError(f"{self._peer.peer.name} should {what} and {why}: {''.join(self._said)[-1500:]}")
+                raise RuntimeError(f"{self._peer.peer.name} should {what} and {why}: {''.join(self._output)[-1500:]}")
             time.sleep(0.01)
 
     def _read(self, number: int, stream: IO[str]) -> None:
@@ -129,20 +133,20 @@ class Crew:
             found = _object(line)
             with self._lock:
                 if found is None:
-                    self._said.append(line)
+                    self._output.append(line)
                 elif "ready" in found:
                     self._ready += 1
                 elif "n" in found:
                     self._seen[found["n"]] = found["at"]
                     self._by[found["n"]] = number
                 else:
-                    self._told[number] = found
+                    self._progress[number] = found
 
     def _keep(self, stream: IO[str]) -> None:
         for line in stream:
             with self._lock:
-                self._said.append(line)
-                del self._said[:-50]
+                self._output.append(line)
+                del self._output[:-50]
 
     def _end(self) -> None:
         for process in self._processes:

@@ -1,7 +1,7 @@
 """An environment for each peer, made on demand under .venv-peers: a virtual environment, or a folder of npm.
 
-Always true: the newest releases of a peer's packages; what is installed once is used again. `rm -r .venv-peers`
-brings newer ones.
+Always true: the first use installs the newest releases of a peer's packages, and later runs reuse them. To get newer
+ones, run `rm -r .venv-peers`.
 """
 
 import json
@@ -23,14 +23,14 @@ from bench.workload import NOTHING, Workload
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HOME: Final = ROOT / ".venv-peers"
-# What the Node peers need; an older one on the path is passed over for one from npm.
+# The Node version that the peers need. If the one on the path is older, Node is installed from npm.
 _NODE: Final = (22, 18)
 _NODE_PACKAGE: Final = "24"
 _INSTALL_TIMEOUT_S: Final = 300
 
 
 class PeerMissing(Exception):
-    """A peer cannot be run on this machine; says why."""
+    """A peer cannot run on this machine. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ def install(peer: Peer, say: Say) -> Installed:
     """Make sure that *peer* is installed.
 
     Raises:
-        PeerMissing: it cannot be.
+        PeerMissing: it cannot be installed.
     """
     if peer.kind == "here":
         return Installed(peer, (sys.executable, "-m", f"bench.peers.{peer.program}"), _own_version(peer))
@@ -94,22 +94,22 @@ def _python(peer: Peer, home: Path) -> None:
 
 
 def python_for(least: tuple[int, int]) -> str | None:
-    """A Python that is new enough: this one wherever it will do, since interpreters are not what is compared."""
+    """Find a Python that is new enough. Prefer the running one, so that the interpreter does not skew the results."""
     return next((one for one in _pythons() if _version_of(one) >= least), None)
 
 
 def _pythons() -> Iterator[str]:
-    """This one, what is on the path, and what pyenv has though its shims do not choose it."""
+    """Yield the running Python, those on the path, and those in pyenv, even if its shims do not select them."""
     yield sys.executable
     names = ("python3.12", "python3.13", "python3.14")
     yield from filter(None, map(shutil.which, names))
     if pyenv := shutil.which("pyenv"):
         for name in names:
-            for found in _said([pyenv, "whence", name]).split():
-                yield str(Path(_said([pyenv, "prefix", found]).strip()) / "bin" / name)
+            for found in _output([pyenv, "whence", name]).split():
+                yield str(Path(_output([pyenv, "prefix", found]).strip()) / "bin" / name)
 
 
-def _said(command: Sequence[str]) -> str:
+def _output(command: Sequence[str]) -> str:
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=20, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):
@@ -118,8 +118,8 @@ def _said(command: Sequence[str]) -> str:
 
 def _version_of(python: str) -> tuple[int, int]:
     try:
-        said = _said([python, "-c", "import sys, venv; print(*sys.version_info[:2])"]).split()
-        return int(said[0]), int(said[1])
+        output = _output([python, "-c", "import sys, venv; print(*sys.version_info[:2])"]).split()
+        return int(output[0]), int(output[1])
     except (ValueError, IndexError):
         return (0, 0)
 
@@ -144,8 +144,8 @@ def _node_program(home: Path) -> str:
 def _node_version(node: str) -> tuple[int, ...]:
     if shutil.which(node) is None:
         return (0, 0)
-    said = subprocess.run([node, "--version"], capture_output=True, text=True, check=False).stdout
-    found = re.match(r"v(\d+)\.(\d+)", said)
+    output = subprocess.run([node, "--version"], capture_output=True, text=True, check=False).stdout
+    found = re.match(r"v(\d+)\.(\d+)", output)
     return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
@@ -157,6 +157,6 @@ def _run(command: Sequence[str], place: Path) -> str:
     except subprocess.TimeoutExpired:
         raise PeerMissing(f"{command[0]} did not end within {_INSTALL_TIMEOUT_S} s") from None
     if done.returncode != 0:
-        said = (done.stderr or done.stdout).strip()
-        raise PeerMissing(f"{' '.join(command[:4])} ... failed: {said[-400:]}")
+        output = (done.stderr or done.stdout).strip()
+        raise PeerMissing(f"{' '.join(command[:4])} ... failed: {output[-400:]}")
     return done.stdout

@@ -1,4 +1,4 @@
-"""oban for Python, on psycopg. It needs Python 3.12: with an older one it is left out, and told."""
+"""oban for Python, on psycopg. Without Python 3.12 or later, the bench skips it and prints why."""
 
 import asyncio
 from collections.abc import AsyncIterator

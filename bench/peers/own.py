@@ -1,6 +1,6 @@
 """The service's own producer, by psycopg; its workers are `supervisor run`.
 
-BENCH_KIND=bench.mark adds jobs whose handlers tell when they start.
+BENCH_KIND=bench.mark adds jobs whose handlers report when they start.
 """
 
 import os

@@ -1,4 +1,4 @@
-// pg-boss: batches, fetched on while they come back full; woken by LISTEN.
+// pg-boss: keeps fetching batches while they come back full, and wakes by LISTEN.
 
 import { NOTE, main, peer } from './shell.mjs'
 

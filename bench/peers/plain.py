@@ -45,7 +45,7 @@ class Plain:
             yield _Producer(conn)
 
     async def work(self, url: str, concurrency: int, clock: Clock) -> None:
-        raise SystemExit("nobody works on the plain table: it shows what inserting costs")
+        raise SystemExit("the plain table has no workers: it only shows what inserting costs")
 
 
 if __name__ == "__main__":

@@ -11,14 +11,14 @@ class Peer:
     """Another queue, or a bare loop.
 
     Attributes:
-        kind: here: runs in the benches' own environment; python, node: in one of its own.
+        kind: "here" runs in the environment of the benches. "python" and "node" get their own.
         program: A module of this package, or a file beside it.
         packages: From PyPI or npm.
         least: The oldest Python that its current release runs on.
         left: A query for the number of jobs that are not finished.
         processes, concurrency: Its workers in `drain`, and what each runs at once.
-        bulk: Most jobs of one bulk call.
-        durable: Its jobs have steps; the bench `steps` runs it, and no other.
+        bulk: The maximum number of jobs in one bulk call.
+        durable: Its jobs have steps; only the bench `steps` runs it.
     """
 
     name: str

@@ -6,41 +6,41 @@ import { setTimeout as sleep } from 'node:timers/promises'
 
 export const NOTE = process.env.BENCH_NOTE // both are set by bench/workload.py
 export const WAIT_MS = Number(process.env.BENCH_WAIT_MS)
-const TELL_EVERY_MS = 50
+const REPORT_EVERY_MS = 50
 
 // A peer's packages are in its own folder, not beside this file.
 export const peer = createRequire(process.env.PEER_HOME + '/')
 
 const now = () => Number(process.hrtime.bigint())
-const tell = (found) => process.stdout.write(JSON.stringify(found) + '\n')
+const report = (found) => process.stdout.write(JSON.stringify(found) + '\n')
 
-// What a worker tells of its runs.
+// Reports a worker's runs to the bench.
 class Clock {
   constructor (mode) {
     this.latency = mode === 'latency'
     this.done = this.first = this.last = 0
   }
 
-  // Say that everything is ready, and wait for the word to begin.
+  // Report that the worker is ready, and wait for the bench's line on stdin.
   async go () {
     const lines = createInterface({ input: process.stdin })
     const word = new Promise((resolve) => lines.once('line', resolve))
-    tell({ ready: true })
+    report({ ready: true })
     await word
     if (this.latency) return
-    let told = 0
+    let reported = 0
     setInterval(() => {
-      if (this.done !== told) {
-        told = this.done
-        tell({ done: this.done, first: this.first, last: this.last })
+      if (this.done !== reported) {
+        reported = this.done
+        report({ done: this.done, first: this.first, last: this.last })
       }
-    }, TELL_EVERY_MS)
+    }, REPORT_EVERY_MS)
   }
 
   // A handler of job n has started.
   seen (n) {
     const at = now()
-    if (this.latency) return tell({ n, at })
+    if (this.latency) return report({ n, at })
     this.done++
     this.first ||= at
     this.last = at
@@ -59,12 +59,12 @@ export async function main (program) {
   if (command === 'fill') {
     const began = now()
     for (let call = 0; call < (rest[0] ?? 1); call++) await producer.many(count)
-    tell({ seconds: (now() - began) / 1e9 })
+    report({ seconds: (now() - began) / 1e9 })
   } else if (command === 'single') {
     await producer.one(0)
     const began = now()
     for (let n = 0; n < count; n++) await producer.one(n)
-    tell({ seconds: (now() - began) / 1e9 })
+    report({ seconds: (now() - began) / 1e9 })
   } else if (command === 'produce') {
     const sent = []
     for (let n = 0; n < count; n++) {
@@ -72,7 +72,7 @@ export async function main (program) {
       await producer.one(n)
       sent.push(now())
     }
-    tell({ sent })
+    report({ sent })
   } else {
     throw new Error(`no such command: ${command}`)
   }

@@ -18,7 +18,7 @@ WAIT_S = float(os.environ.get("BENCH_WAIT_MS", "0")) / 1000
 STEPS = 10
 LONG_STEPS, LONG_S = 999, 0.1  # longer than the bench kills processes
 MARKS = 1_000
-_TELL_EVERY_S = 0.05
+_REPORT_EVERY_S = 0.05
 
 
 class Producer(Protocol):
@@ -28,11 +28,11 @@ class Producer(Protocol):
         """Add job *n* and commit."""
 
     async def many(self, count: int) -> None:
-        """Add so many by one bulk call, the fastest there is, and commit."""
+        """Add *count* jobs with the peer's fastest bulk call, and commit."""
 
 
 class Clock:
-    """What a worker tells of its runs."""
+    """Reports a worker's runs to the bench."""
 
     def __init__(self, mode: str) -> None:
         self.latency = mode == "latency"
@@ -53,17 +53,17 @@ class Clock:
         self.seen(n * MARKS + number)
 
     async def go(self) -> None:
-        """Say that everything is ready, and wait for the word to begin."""
-        tell({"ready": True})
+        """Report that the worker is ready, and wait for the bench's line on stdin."""
+        report({"ready": True})
         await asyncio.to_thread(sys.stdin.readline)
         if not self.latency:
-            self._telling = asyncio.get_running_loop().create_task(self._tell())
+            self._reporting = asyncio.get_running_loop().create_task(self._report())
 
     def seen(self, n: int) -> None:
         """A handler of job *n* has started."""
         now = time.monotonic_ns()
         if self.latency:
-            tell({"n": n, "at": now})
+            report({"n": n, "at": now})
             return
         self._done += 1
         self._first = self._first or now
@@ -74,17 +74,17 @@ class Clock:
         self._first = time.monotonic_ns()
 
     def seen_all(self, count: int) -> None:
-        """So many jobs are done; for loops without handlers."""
+        """Record *count* finished jobs; for loops without handlers."""
         self._last = time.monotonic_ns()
         self._done += count
 
-    async def _tell(self) -> None:
-        told = 0
+    async def _report(self) -> None:
+        reported = 0
         while True:
-            await asyncio.sleep(_TELL_EVERY_S)
-            if self._done != told:
-                told = self._done
-                tell({"done": told, "first": self._first, "last": self._last})
+            await asyncio.sleep(_REPORT_EVERY_S)
+            if self._done != reported:
+                reported = self._done
+                report({"done": reported, "first": self._first, "last": self._last})
 
 
 class Program(Protocol):
@@ -100,8 +100,8 @@ class Program(Protocol):
         """Run jobs until killed: `clock.go()` once everything is ready, `clock.seen(n)` in each handler."""
 
 
-def tell(found: dict[str, Any]) -> None:
-    """One line of JSON for the bench."""
+def report(found: dict[str, Any]) -> None:
+    """Print one line of JSON for the bench."""
     sys.stdout.write(json.dumps(found) + "\n")
     sys.stdout.flush()
 
@@ -136,7 +136,7 @@ async def _fill(program: Program, url: str, count: int, calls: int) -> None:
         began = time.monotonic()
         for _ in range(calls):
             await producer.many(count)
-        tell({"seconds": time.monotonic() - began})
+        report({"seconds": time.monotonic() - began})
 
 
 async def _single(program: Program, url: str, count: int) -> None:
@@ -145,7 +145,7 @@ async def _single(program: Program, url: str, count: int) -> None:
         began = time.monotonic()
         for n in range(count):
             await producer.one(n)
-        tell({"seconds": time.monotonic() - began})
+        report({"seconds": time.monotonic() - began})
 
 
 async def _produce(program: Program, url: str, count: int, least_ms: float, most_ms: float) -> None:
@@ -155,4 +155,4 @@ async def _produce(program: Program, url: str, count: int, least_ms: float, most
             await asyncio.sleep(random.uniform(least_ms, most_ms) / 1000)
             await producer.one(n)
             sent.append(time.monotonic_ns())
-    tell({"sent": sent})
+    report({"sent": sent})
