@@ -38,6 +38,8 @@ run:
 
 test:
 	@sh scripts/venv.sh dev
+	@# In a new clone, compile the tests once, and not in each process. The run below reports any error.
+	@[ -d tests/unit/__pycache__ ] || .venv/bin/python -m pytest --collect-only > /dev/null || true
 	@.venv/bin/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder $(ARGS)
 
 check:

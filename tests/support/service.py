@@ -33,7 +33,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support import proc, warm
+from tests.support import once, proc, warm
 from tests.support.database import Database
 from tests.support.waiting import wait_until
 
@@ -90,8 +90,12 @@ class Service:
         given = {
             f"SUPERVISOR_{key.rstrip('_').upper()}": str(value) for key, value in settings.items() if value is not None
         }
+        # Services find each other's files there, and a killed one leaves its own behind.
+        temporary = once.directory() / db.name
+        temporary.mkdir(exist_ok=True)
         self.env = {
             **kept,
+            "TMPDIR": str(temporary),
             "PYTHONPATH": str(root),
             "PYTHONUNBUFFERED": "1",
             "EFFECTS_DATABASE_URL": db.conninfo,

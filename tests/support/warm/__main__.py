@@ -13,6 +13,15 @@ from tests.support.warm import ROOT, forks
 
 _NOT_IMPORTED: Final = ("__main__", "preload", "django", "pytest", "pydantic_ai", "sqlalchemy")
 """Names of modules and packages that do something at their import, or bring much that the service never needs."""
+_IMPORTED_LATE: Final = (
+    "anyio._backends._asyncio",
+    "encodings.ascii",
+    "multiprocessing.popen_forkserver",
+    "typer._click.decorators",
+    "uvicorn.protocols.http.auto",
+    "uvicorn.protocols.websockets.auto",
+)
+"""What libraries import only when it is first used."""
 
 
 def _serve(number: int) -> None:
@@ -42,6 +51,8 @@ def _prepare() -> None:
     from supervisor.db.schema import migrate
     from supervisor.settings import Settings
 
+    for name in _IMPORTED_LATE:
+        importlib.import_module(name)
     build, built = typer_main.get_command, typer_main.get_command(app)
     typer_main.get_command = lambda wanted: built if wanted is app else build(wanted)
     groups = [built]
