@@ -4,9 +4,10 @@ import pytest
 
 from supervisor import handler
 from supervisor.model.handler import Handler
+from tests.db.shared import db, shared_dbs
 from tests.support.library_fixtures import django_conn, engine, open_async, shop
 
-__all__ = ["django_conn", "engine", "open_async", "shop"]
+__all__ = ["db", "django_conn", "engine", "open_async", "shared_dbs", "shop"]
 
 
 @pytest.fixture

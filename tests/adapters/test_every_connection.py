@@ -47,6 +47,7 @@ from supervisor.schedules import (
     set_schedule,
     unset_schedule,
 )  # fmt: skip
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.every_connection import AUTOCOMMIT, CONNECTIONS, Run, Script, Write, enter, leave
 from tests.support.libraries import Async
@@ -156,6 +157,7 @@ SCRIPTS = {
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.__name__)
+@cases_share_db
 def test_every_function_takes_every_connection(shop: Database, run: Run, script: Any) -> None:
     shop.rows("select supervisor.declare_schedules('{nightly}', %s::jsonb, 60)", [json.dumps([ENTRY])])
     run(shop, script)
@@ -163,6 +165,7 @@ def test_every_function_takes_every_connection(shop: Database, run: Run, script:
     assert shop.rows(asked) == [found]
 
 
+@cases_share_db
 def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -> None:
     seen: list[bool] = []
 
@@ -180,6 +183,7 @@ def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -
     assert shop.value("select count(*)::int from supervisor.inbox") == 1
 
 
+@cases_share_db
 def test_an_error_is_the_same_whatever_sent_the_statement(shop: Database, run: Run) -> None:
     def unmigrated(conn: Any, _: Write) -> Script:
         with pytest.raises(SchemaMissing):
@@ -195,7 +199,7 @@ def test_an_error_is_the_same_whatever_sent_the_statement(shop: Database, run: R
 
 
 def _undone(script: Any) -> Any:
-    """*script* in a block that is given up, so that the transaction around it can commit."""
+    """Run *script* in a block that rolls back, so that the outer transaction can commit."""
 
     def steps(conn: Any, write: Write) -> Script:
         block = inbox(conn, "c", "e")
@@ -223,8 +227,9 @@ def test_what_is_no_connection_is_refused_alike(conn: Any) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in CONNECTIONS if "session" not in name and name != "asyncpg"])
+@cases_share_db
 def test_the_end_of_a_job_is_heard_on_every_connection(shop: Database, name: str) -> None:
-    """Heard by notification: a waiter looks by itself after 5 s at the earliest."""
+    """The end must arrive by notification: a waiter polls after 5 s at the earliest."""
     job = enqueue(shop.connect(), "k")
 
     def cancel() -> None:
@@ -278,7 +283,7 @@ def test_what_a_session_has_not_flushed_belongs_to_the_block(engine: Engine, sho
 
 
 def test_a_block_may_hold_transactions_of_the_library(django_conn: Any, engine: Engine, shop: Database) -> None:
-    """Where the caller has none, the block is one that the library knows of."""
+    """If the caller has no transaction, the block opens one through the library."""
     with inbox(django_conn, "c", "1"):
         with transaction.atomic(), django_conn.cursor() as cursor:
             cursor.execute("insert into business values (1)")

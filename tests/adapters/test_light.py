@@ -1,4 +1,4 @@
-"""Whoever does not use a library does not load it, nor its adapter."""
+"""A program that does not use a library loads neither the library nor its adapter."""
 
 import subprocess
 import sys

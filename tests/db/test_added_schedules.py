@@ -39,7 +39,7 @@ def test_a_schedule_for_each_customer(db: Database) -> None:
     assert one.next_at is not None, "it keeps its next tick"
     assert not add_schedule(conn, "report:42", report, {"customer": 43}, cron="@hourly")
     assert schedules(conn, prefix="report:")[0].next_at is None
-    # What the handler declares counts when the job is added.
+    # The handler's options apply when the job is added.
     conn.execute("insert into supervisor.handler values ('report.daily', %s)", [json.dumps(report.declared)])
     job = run_schedule(conn, "report:42", by="ann").id
     other = run_schedule(conn, "other").id

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from supervisor.model.backoff import Backoff
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, stored
 
@@ -22,6 +23,7 @@ def delays(db: Database, attempts: int, base: float, cap: float, times: int = 30
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("attempts", [15, 47, 400, 4000, 2**30])
+@cases_share_db
 def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, attempts: int) -> None:
     """B36: limit of attempts 5,000, cap 1 h: queued again, within the cap and its jitter, the error recorded."""
     [job] = enqueue(db.connect(), max_attempts=min(2**31 - 1, max(5000, attempts)))
@@ -45,10 +47,11 @@ def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, att
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("attempts", [1, 1000])
+@cases_share_db
 def test_no_base_and_no_cap_makes_a_delay_that_cannot_be_stored(
     db: Database, base: float, cap: float, most: float, attempts: int
 ) -> None:
-    """B36. A base of 1e308 overflowed once: the multiplication came before the cap."""
+    """B36. A base of 1e308 overflows if it is multiplied before the cap applies."""
     least, longest = delays(db, attempts, base, cap)
     assert 0 <= least <= longest <= 1.5 * most
 
@@ -71,10 +74,11 @@ def test_the_delay_is_spread_over_half_to_one_and_a_half_of_what_the_library_say
         for delay in (-1.0, -1e300, 0.0, 1e300, math.inf, math.nan, 1e-9)
     ],
 )
+@cases_share_db
 def test_a_delay_of_any_size_leaves_the_job_queued_and_its_batch_settled(
     db: Database, event: str, delay: float
 ) -> None:
-    """B36: what a handler's own function returned. One such number refused the whole batch once."""
+    """B36: a handler's own function may return any number. It must not make the whole batch fail."""
     job, mate = enqueue(db.connect(), 2)
     holder = Holder(db)
     jobs = holder.claim(2).jobs
@@ -86,7 +90,7 @@ def test_a_delay_of_any_size_leaves_the_job_queued_and_its_batch_settled(
 
 
 def test_an_unknown_kind_comes_back_ever_more_rarely_until_its_limit(db: Database) -> None:
-    """A release in between (a deploy) does not start its time anew."""
+    """Releasing the job, as a deploy does, does not restart its time."""
     [job] = enqueue(db.connect())
     for since, least, most in (("0 s", 0.4, 1.6), ("100 s", 49, 151), ("1 day", 149, 451)):
         db.execute(

@@ -1,7 +1,6 @@
-"""Rows that no worker could read, or whose claim would overflow, are refused by the table, whoever writes them.
+"""The table refuses rows that no worker could read, or whose claim would overflow, from any writer.
 
-Such a row once stopped every worker that met it: its claim was committed, its answer could not be read, it
-was given back, and was claimed again.
+Such a row would stop every worker: its claim commits, the answer cannot be read, and the job is claimed again.
 """
 
 from datetime import UTC, datetime, timedelta, timezone
@@ -67,7 +66,7 @@ def test_a_payload_that_would_not_fit_as_text_is_refused(db: Database) -> None:
 
 @pytest.mark.pg("15", "18")
 def test_rows_at_the_bounds_are_claimed_failed_and_ended(db: Database) -> None:
-    """The first and the last of everything; each can be claimed and settled, and shown by any driver."""
+    """Rows with the lowest and highest values can be claimed, settled, and read by any driver."""
     for values in (
         "'1970-01-01+00', '1970-01-01+00', 0, 0, 0, 1",
         f"'1970-01-01+00', '9999-12-31+00', {2**62 - 1}, {2**30 - 1}, {2**30 - 2}, {2**31 - 1}",

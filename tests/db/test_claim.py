@@ -239,7 +239,7 @@ def test_marks_ahead_of_the_clock_hide_nothing_that_is_looked_for(db: Database) 
 def test_a_claim_that_waited_for_its_acks_does_not_call_what_came_meanwhile_seen(db: Database) -> None:
     """The clock that marks are made from is the one the lanes were read by.
 
-    It was the clock at the end once: what was enqueued while the acks waited for a lock lay below the mark.
+    With a later clock, jobs that are added while the acks wait for a lock would lie below the mark.
     """
     holder, marks = Holder(db), LaneMarks({"*": 1})
     marks.publish([(Lane("default", 0), Mark())])
@@ -322,7 +322,7 @@ def test_the_low_water_mark_of_a_lane_is_its_lowest_queued_row(db: Database) -> 
     assert (second.mark.id, second.due) == (0, False)
     assert second.next_s is not None
     assert 3500 < second.next_s <= 3600
-    # Nothing is due: all that is known is that nothing is older than the look-back.
+    # Nothing is due, so the claim knows only that no job is older than the look-back.
     age = db.value("select extract(epoch from clock_timestamp() - %s::timestamptz)::float8", [second.mark.at])
     assert age >= 1
 
@@ -333,7 +333,7 @@ def test_the_low_water_mark_of_a_lane_is_its_lowest_queued_row(db: Database) -> 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("keep", [0, 1])
 def test_an_ack_finds_its_row_wherever_it_lies_by_now(db: Database, keep: int) -> None:
-    """A claim says where; a row that was changed since lies elsewhere, and in its old place may lie another job's."""
+    """A claim returns the row's address. An update moves the row, and another job's row may reuse that address."""
     holder = Holder(db)
     stays, moves, other, replaced = enqueue(db.connect(), 4)
     held = {job.id: job for job in holder.claim(4).jobs}
@@ -466,7 +466,7 @@ def test_a_claim_carries_the_options_of_its_job(db: Database) -> None:
 
 
 def test_jobs_of_unknown_kinds_are_passed_by_unclaimed(db: Database) -> None:
-    """Only those due for long enough, of no known kind, that nobody holds; nothing is charged, all others stay."""
+    """Only unclaimed jobs of unknown kinds that are due for long enough are put back. None is charged."""
     conn = db.connect()
     db.execute(
         "insert into supervisor.job (id, kind, queue, run_at, unknown_since) values"

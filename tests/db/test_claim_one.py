@@ -92,7 +92,7 @@ async def endless() -> None:
 
 @pytest.mark.parametrize("names_both", [False, True])
 async def test_a_named_job_does_not_replace_another_reason_to_claim(db: Database, names_both: bool) -> None:
-    """The job of the first wake-up once waited until the named one had ended, or for the next poll."""
+    """The job of the first wake-up must wait neither for the end of the named job nor for the next poll."""
     enqueue(db.connect(), kind=endless.kind)
     async with worker(db.conninfo) as one:
         await wait_until_async(lambda: one.executor.running)

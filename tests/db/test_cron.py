@@ -134,7 +134,7 @@ def test_of_many_at_once_one_fires(db: Database) -> None:
 
 
 def test_a_holder_of_the_row_that_hangs_holds_up_nothing_and_its_end_loses_nothing(db: Database) -> None:
-    """A supervisor cannot hang there, its firing is one statement; whoever else has the row is stepped over."""
+    """A supervisor fires in one statement, so it cannot hang there. It skips a row that another session locks."""
     declare(db, entry())
     found = due_now(db)
     due = Due((found.now,), 0, found.now + SECOND)
@@ -215,7 +215,7 @@ def test_the_newer_of_two_definitions_counts_until_its_last_supervisor_is_gone(d
     assert look(db)["k"].cron == "0 2 * * *"
     assert declare(db, old) == set(), "the old release says its word again, and changes nothing"
     assert look(db)["k"].cron == "0 2 * * *"
-    # The new release is taken back: its supervisors go, and the old one's word counts.
+    # The new release is rolled back: its supervisors stop, and the old definition applies.
     db.execute(
         "update supervisor.schedule_version set expires_at = clock_timestamp() where entries @> %s",
         ['[{"cron": "0 2 * * *"}]'],
@@ -353,7 +353,7 @@ def test_bad_orders_are_refused_with_the_field_named(db: Database) -> None:
 
 
 def test_the_database_and_the_service_refuse_the_same_expressions(db: Database) -> None:
-    """By random fields, good and bad; only days that never meet their weekdays are the service's alone to find."""
+    """Random fields, good and bad. Only the service detects days that never fall on their weekdays."""
     draw = random.Random(7)
     good = [
         ["*", "0", "59", "*/5", "1-5", "5/10", "1,2,3", "10-20/3", "007"], ["*", "0", "30", "*/7", "58-59"],

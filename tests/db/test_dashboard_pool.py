@@ -1,4 +1,4 @@
-"""The dashboard's connections: few, bounded in time, unable to change anything unless told to."""
+"""The dashboard's connections are few, have time limits, and are read-only by default."""
 
 import asyncio
 import time
@@ -103,7 +103,7 @@ async def test_connections_that_the_server_has_ended_are_not_used(db: Database) 
 
 
 async def test_an_order_that_fails_leaves_nothing_behind(db: Database) -> None:
-    """A retry whose unique key is taken: told as such, and the connection goes on."""
+    """A retry whose unique key is taken reports that conflict, and the connection stays usable."""
     job = db.value("insert into supervisor.job (kind, unique_key) values ('k', 'u') returning id")
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [job])
     other = db.value("insert into supervisor.job (kind) values ('k') returning id")
@@ -116,7 +116,7 @@ async def test_an_order_that_fails_leaves_nothing_behind(db: Database) -> None:
 
 
 async def test_behind_a_transaction_pooler(db: Database) -> None:
-    """Nothing that is set or prepared is left in a session that the next transaction does not meet."""
+    """The next transaction may get another session, so no setting or prepared statement may stay behind."""
     enqueue(db, "k", count=30)
     with PgBouncer(db.server) as pooler:
         async with opened(pooler.conninfo(db.name)) as one:

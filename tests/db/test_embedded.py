@@ -17,13 +17,13 @@ import pytest
 from supervisor.db.embedded import installation
 from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.errors import SettingsInvalid
-from tests.support import proc
+from tests.support import proc, warm
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Another supervisor on the same data directory: says "up", and stops when told by a line.
+# Another supervisor on the same data directory. It prints "up", and stops when it reads a line.
 OTHER = """
 import sys
 from pathlib import Path
@@ -73,7 +73,7 @@ def postmaster(embedded: EmbeddedPostgres) -> int:
 
 
 def other(data_dir: Path) -> "subprocess.Popen[str]":
-    started = subprocess.Popen(
+    started = warm.Popen(
         [sys.executable, "-c", OTHER, str(data_dir)],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=ROOT,
     )  # fmt: skip
@@ -141,7 +141,7 @@ def test_it_starts_again_after_its_postmaster_was_killed(embedded: EmbeddedPostg
 
 
 def test_a_pid_file_that_names_another_program_does_not_keep_it_down(data_dir: Path) -> None:
-    """In containers pids are small and come again: the file of a killed server names something else."""
+    """Containers reuse small pids, so the file of a killed server may name another process."""
     embedded = EmbeddedPostgres()
     embedded.start(data_dir)
     lines = postmaster_file(embedded).read_text().split("\n")
@@ -164,7 +164,7 @@ def test_a_path_no_socket_can_have_is_no_obstacle(data_dir: Path, name: str) -> 
 
 
 def test_its_files_are_closed_to_other_users(embedded: EmbeddedPostgres, data_dir: Path) -> None:
-    """It trusts whoever reaches its socket, so nobody else may."""
+    """The server trusts every client of its socket, so other users must not reach it."""
     assert data_dir.stat().st_mode & 0o077 == 0
 
 

@@ -22,6 +22,7 @@ from psycopg.rows import dict_row
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
 from supervisor.model.handler import Handler
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.sizes import FULL
 
@@ -31,7 +32,7 @@ EACH = 100 if FULL else 40  # transactions of each client
 
 
 class Mine(RuntimeError):
-    """The caller's own trouble."""
+    """An error in the caller's own code."""
 
 
 @pytest.fixture
@@ -241,7 +242,7 @@ CHOICES: list[dict[str, Any]] = [
     "chosen", [*([one] for one in CHOICES), CHOICES], ids=lambda c: "+".join(n for d in c for n in d)
 )
 def test_a_bulk_is_stored_alike_however_it_is_sent(db: Database, chosen: list[dict[str, Any]]) -> None:
-    """By COPY only the columns are sent in which some job is not as usual."""
+    """COPY sends only the columns in which some job differs from the default."""
     conn = db.connect()
     jobs = [NewJob("k\\", {"n": n, "s": "a\\b\tc"}, **chosen[n % len(chosen)]) for n in range(2001)]
     found = []
@@ -315,7 +316,8 @@ def test_odd_payloads_read_back_equal_or_leave_the_transaction_alone(business: D
             lambda payload=payload: enqueue_many(conn, [NewJob("x", payload)]),  # type: ignore[misc]
         ]
         if "large" not in payload:
-            ways.append(lambda payload=payload: enqueue_many(conn, [NewJob("x", payload)] * 2001))  # type: ignore[misc]
+            bulk = [NewJob("x", payload if FULL else {})] * 1999 + [NewJob("x", payload)] * 2
+            ways.append(lambda bulk=bulk: enqueue_many(conn, bulk))  # type: ignore[misc]
         for way in ways:
             [row] = conn.execute("select payload::text from supervisor.job where id = %s", [way()[-1].id]).fetchall()
             assert json.loads(row[0]) == payload
@@ -419,7 +421,7 @@ def test_skip_keeps_the_job_and_replace_gives_it_new_content(db: Database, mail:
     assert newer.enqueue_many(conn, [{"user_id": 4}]) == [Enqueued(first.id, False)]
     assert stored(db, first.id)["payload"] == {"user_id": 4}
 
-    db.execute("update supervisor.job set lease = 1")  # it runs: what it was started with stays
+    db.execute("update supervisor.job set lease = 1")  # a running job keeps its values
     assert newer.enqueue(conn, 5) == Enqueued(first.id, False)
     assert stored(db, first.id)["payload"] == {"user_id": 4}
 
@@ -460,7 +462,7 @@ async def test_a_raised_conflict_on_an_idle_async_connection_commits_nothing(db:
 
 @pytest.mark.parametrize("other_commits", [True, False])
 def test_a_key_waits_for_the_transaction_that_has_it(db: Database, mail: Handler[...], other_commits: bool) -> None:
-    """B34: "exists already" must never be said of a job that is then rolled back."""
+    """B34: an enqueue never answers "exists already" for a job that is then rolled back."""
     unique = mail.at(unique_key="k")
     a, b = db.connect(autocommit=False), db.connect()
     of_a = unique.enqueue(a, 1)
@@ -586,7 +588,7 @@ for line in sys.stdin:
 @pytest.fixture
 def callers(business: Database) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, "-c", CALLERS, business.conninfo]
-    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as launcher:
+    with warm.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as launcher:
         yield launcher
         launcher.kill()
 
@@ -608,7 +610,7 @@ def test_killed_callers_leave_a_job_exactly_where_they_left_a_row(
         # Not a wait for something to happen: the point of the kill is the fault that is injected.
         threading.Event().wait(rng.uniform(0, longest_s))
         os.kill(pid, signal.SIGKILL)
-    # What a session is in the middle of when its client dies may still commit.
+    # A transaction may still commit after its client has died.
     business.wait_for(
         "select count(*)::int from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
         " and backend_type = 'client backend'",

@@ -9,6 +9,7 @@ from psycopg import pq
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.errors import InvalidHandler, InvalidJob, UniqueConflict
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder
 
@@ -42,6 +43,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("name", OPTIONS)
+@cases_share_db
 async def test_every_way_stores_the_same(db: Database, conn: Conn, name: str) -> None:
     options = OPTIONS[name]
     for _ in range(2):
@@ -149,6 +151,7 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize(("bad", "field", "text"), REFUSED, ids=[text[:50] for _, _, text in REFUSED])
+@cases_share_db
 async def test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing(
     db: Database, bad: dict[str, Any], field: str, text: str
 ) -> None:

@@ -10,8 +10,10 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, enqueue, stored, sweep
+from tests.support.sizes import FULL
 
 COUNT = "select count(*)::int from supervisor.job"
 
@@ -87,6 +89,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("bad", "text"), REFUSED, ids=[text for _, text in REFUSED])
+@cases_share_db
 def test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload(
     db: Database, conn: Conn, bad: dict[str, Any], text: str
 ) -> None:
@@ -139,7 +142,7 @@ def test_a_bulk_that_is_no_array_of_objects_is_refused(conn: Conn) -> None:
     ids=["empty", "2^63", "float", "four-byte text", "10 MB", "quotes", "empty keys", "100 deep"],
 )  # fmt: skip
 def test_what_is_stored_is_claimed_equal(db: Database, conn: Conn, payload: dict[str, Any]) -> None:
-    """B20, B26: whatever JSON can say, with a supervisor waiting to be told."""
+    """B20, B26: any JSON value, while a supervisor waits for notifications."""
     db.execute("insert into supervisor.waiting values (1)")
     [one] = enqueue(conn, payload=json.dumps(payload))
     [(two, _)] = many(conn, [{"kind": "k", "payload": payload}])
@@ -162,7 +165,7 @@ def test_skip_keeps_the_job_that_has_the_key_queued_or_running(db: Database, con
 
 
 def test_replace_makes_another_job_of_a_queued_one(db: Database, conn: Conn) -> None:
-    """It is charged for nothing that the one before did: a crash count that stayed would bury it early."""
+    """The new job starts with fresh counts. The crashes of the replaced job would bury it early."""
     first, _ = call(conn, """'old', '{"v": 1}', unique_key => 'u', timeout => '1 s'""")
     db.execute("update supervisor.job set attempts = 7, crashes = 2, priority = priority + 1000, unknown_since = now()")
     again = call(
@@ -261,9 +264,9 @@ def test_a_cancel_of_many_and_a_bulk_that_replaces_them_cannot_deadlock(db: Data
 
 @pytest.mark.pg("15", "16", "18")
 def test_bulks_with_keys_in_common_workers_and_operators_never_deadlock(db: Database) -> None:
-    """Keys are taken in the order of keys, one by one; what runs, in the order of ids.
+    """Keys are locked one by one in the order of keys. Running jobs are locked in the order of ids.
 
-    A bulk that first inserted what it could and then looked at the rest deadlocked with its like.
+    Two bulks would deadlock if each inserted its new keys first and locked the others afterwards.
     """
     stop = threading.Event()
 
@@ -307,7 +310,7 @@ def test_bulks_with_keys_in_common_workers_and_operators_never_deadlock(db: Data
 
 
 class Ear:
-    """A listening connection; `heard` is all that was sent by what has committed."""
+    """A listening connection. `heard` returns the notifications of all committed transactions."""
 
     def __init__(self, db: Database, waiting: bool = True) -> None:
         self.db = db
@@ -342,10 +345,10 @@ def test_a_statement_tells_each_queue_once(db: Database, conn: Conn) -> None:
     assert {notice["queue"]: notice["at"] for notice in notices} == first
 
 
-@pytest.mark.pg("15", "16", "18")
+@pytest.mark.pg(*(("15", "16", "18") if FULL else ("18",)))
 @pytest.mark.parametrize("keys", ["none", "new", "taken"])
 def test_a_bulk_of_thousands_tells_each_queue_once(db: Database, conn: Conn, keys: str) -> None:
-    """B23, B26: 5,000 jobs in 500 queues with 60-byte names. Each unique_key sent one of its own once."""
+    """B23, B26: 5,000 jobs in 500 queues with 60-byte names. A unique_key adds no notification."""
     key = None if keys == "none" else "u"
     jobs = [
         {"kind": "k", "queue": f"{n % 500:060}", "unique_key": key and f"{key}{n}", "on_conflict": "replace"}
@@ -414,7 +417,7 @@ def test_released_jobs_tell_from_where_to_look(db: Database, conn: Conn) -> None
     assert notice["at"] == float(
         db.value("select extract(epoch from run_at) from supervisor.job where id = %s", [ids[0]])
     )
-    # Those that are due later are the worker's own to tell.
+    # The worker itself reports jobs that are due later.
     holder.settle(holder.claim(2).jobs, "failed", delay_s=60)
     assert ear.heard() == []
 

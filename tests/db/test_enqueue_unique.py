@@ -12,6 +12,7 @@ import pytest
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import UniqueConflict
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, stored
 
@@ -81,10 +82,11 @@ ALL = ("queued", "running", "done", "dead", "cancelled")
     [("queued",), ("running",), ("queued", "running"), ("done",), ("queued", "running", "dead"), ("cancelled",), ALL],
     ids="+".join,
 )
+@cases_share_db
 def test_a_key_is_taken_in_its_states_and_no_other(
     db: Database, conn: Conn, states: tuple[Any, ...], state: str
 ) -> None:
-    """By the first call that comes: single or bulk, with the same options or others."""
+    """This holds for any next call: single or bulk, with the same options or others."""
     lasting: dict[str, Any] = {} if set(states) <= {"queued", "running"} else {"unique_for": 60}
     first = enqueue(conn, "a", unique_key="k", unique_states=states, **lasting)
     end(db, first.id, state)
@@ -201,8 +203,9 @@ WAYS: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("other_commits", [True, False])
 @pytest.mark.parametrize("of_b", WAYS)
 @pytest.mark.parametrize("of_a", ["for", "queued"])
+@cases_share_db
 def test_a_key_waits_for_the_transaction_that_has_it(db: Database, of_a: str, of_b: str, other_commits: bool) -> None:
-    """B34, whatever the two ask for: never "exists already" of a job that is then rolled back."""
+    """B34, with any options: an enqueue never answers "exists already" for a job that is then rolled back."""
     a, b = db.connect(autocommit=False), db.connect()
     first = enqueue(a, "a", unique_key="k", **WAYS[of_a])
     with ThreadPoolExecutor(1) as pool:
@@ -261,7 +264,7 @@ def test_many_clients_leave_one_job_for_each_key_that_was_committed(db: Database
 
 @pytest.mark.parametrize("way", [{}, {"unique_for": 3600}])
 def test_replace_finds_a_job_whose_key_was_taken_while_it_ran(db: Database, conn: Conn, way: dict[str, Any]) -> None:
-    """Then two jobs hold the key. The enqueue failed with "unique_key changed hands 100 times", however often tried."""
+    """Then two jobs hold the key. The enqueue must not fail with "unique_key changed hands 100 times"."""
     first = enqueue(conn, "first", unique_key="k", unique_states=["queued"]).id
     holder = Holder(db)
     running = holder.claim(1).jobs

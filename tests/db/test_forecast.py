@@ -1,4 +1,4 @@
-"""What a forecast reads: little, however long the history is, and nothing that a reader may not."""
+"""A forecast reads little of a long history, and needs only the rights of a reader."""
 
 from supervisor import enqueue, forecast
 from supervisor.db.statements import statement

@@ -119,7 +119,7 @@ def test_behind_many_later_foreign_jobs_it_is_looked_again_when_they_are_due(db:
 
 @pytest.mark.timeout(120)
 async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database, link: Link) -> None:
-    """A hundred thousand jobs of another service stand before this one's: by the rows that claims fetch."""
+    """The backlog of another service lies ahead of our jobs. The test counts the rows that claims fetch."""
     read = "select coalesce(idx_tup_fetch, 0)::int from pg_stat_user_tables where relid = 'supervisor.job'::regclass"
     add(db, *["theirs"] * BACKLOG, ago="1 h")
     worker, marks = Holder(db), LaneMarks({"*": 1})
@@ -149,7 +149,7 @@ async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database
 
 
 async def test_an_old_job_that_appears_among_foreign_ones_is_found(db: Database, link: Link) -> None:
-    """A transaction that was open for long brings it, and nobody tells of it."""
+    """A long transaction commits the job, without a notification."""
     add(db, *["theirs"] * BACKLOG, ago="1 h")
     worker, marks = Holder(db), LaneMarks({"*": 1})
     marks.leave_to_others(THEIRS)
@@ -194,7 +194,7 @@ async def test_what_lost_claims_hold_behind_a_foreign_backlog_is_found(db: Datab
 
 
 def test_a_notification_names_the_kind_where_there_is_one(db: Database) -> None:
-    """So that supervisors which leave it to others wake nobody."""
+    """So supervisors that leave the job to others wake no worker."""
     db.execute("insert into supervisor.waiting values (1)")
     listener = db.connect()
     listener.execute("listen supervisor")

@@ -1,4 +1,4 @@
-"""Counting what waits at gates: what is said is true, and it reads no more than its limit however many wait."""
+"""Counts of jobs at gates are correct, and counting reads a limited number of rows."""
 
 from typing import Any
 
@@ -14,8 +14,9 @@ from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
+from tests.support.sizes import FULL
 
-MANY = 30_000
+MANY = 30_000 if FULL else gates_sql.MOST_COUNTED + 500
 
 
 def many(db: Database, gate: int, count: int = MANY) -> None:
@@ -166,7 +167,7 @@ async def test_jobs_at_gates_are_told_by_queue_and_are_not_scheduled(db: Databas
 
 
 def test_what_takes_too_long_to_count_is_not_known(db: Database) -> None:
-    """Another's lock stands for dead rows without end: nothing is said, and not that nothing waits."""
+    """A lock simulates endless dead rows. The answer must be "unknown", not zero."""
     gated(db.connect(), order="a")
     with db.connect(autocommit=False) as other:
         other.execute("lock table supervisor.gated in access exclusive mode")

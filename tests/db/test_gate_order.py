@@ -2,8 +2,7 @@
 
     rules: add, look, claim, end, cancel, retry, release_order, reschedule --> after each: who has which key
 
-Who has a key is read from the table of gates after every step, so a turn that was given wrongly is seen when it is
-given, and not only when something runs.
+The holder of each key is read after every step. So a wrong admission shows at once, even if the job never runs.
 
 Elsewhere: each move by itself (test_gates.py); the same from threads (test_gate_races.py).
 """
@@ -34,14 +33,13 @@ class Orders(RuleBasedStateMachine):
     """One worker, one gatekeeper, one operator, step by step."""
 
     db: ClassVar[Database]
+    worker: ClassVar[Holder]
 
     @initialize()
     def empty(self) -> None:
-        self.db.execute(
-            "truncate supervisor.job, supervisor.gated, supervisor.gate_note, supervisor.history,"
-            " supervisor.dead_letter, supervisor.session"
-        )
-        self.worker = Holder(self.db)
+        for table in ("job", "gated", "gate_note", "history", "dead_letter", "session"):
+            self.db.execute(f"delete from supervisor.{table}")
+        self.worker.restart()
         self.running: list[Held] = []
         self.added: list[int] = []
         self.has: dict[str, int] = {}
@@ -58,7 +56,7 @@ class Orders(RuleBasedStateMachine):
 
     @rule(limit=st.integers(1, 3), acks=st.booleans())
     def claim(self, limit: int, acks: bool) -> None:
-        """With the acks of what runs, or without: then what is free goes on."""
+        """Claim with or without acknowledging the running jobs."""
         found = self.worker.claim(limit, acks=self.running if acks else ())
         assert found.lost == []
         self.running = ([] if acks else self.running) + found.jobs
@@ -97,24 +95,25 @@ class Orders(RuleBasedStateMachine):
         self.waited = set(self.db.rows(WAITING))
 
     def teardown(self) -> None:
-        """Everything ends: nobody was forgotten."""
+        """Run all jobs to their end, to show that none is stranded."""
         for _ in range(len(self.added) + 4):
             self.db.rows("select * from supervisor.release_order(%s)", [self.added])
             self.db.rows("select * from supervisor.reschedule_job(%s)", [self.added])
             self.look()
             self.running = self.worker.claim(10, acks=self.running).jobs
             self.one_has_a_key_and_it_was_the_first_that_waited()
+            if not self.running and not self.db.value("select exists (select from supervisor.job)"):
+                break
         assert (
             self.db.rows("select id, status, waits_for from supervisor.jobs where status in ('queued', 'running')")
             == []
         )
         assert self.db.rows("select * from supervisor.gated where gate is null or gate not in (8, 9)") == []
-        self.worker.conn.close()
 
 
 @pytest.mark.timeout(900 if FULL else 120)
 def test_any_history_keeps_the_order_of_each_key(db: Database) -> None:
-    Orders.db = db
+    Orders.db, Orders.worker = db, Holder(db)
     run_state_machine_as_test(
         Orders,
         settings=settings(

@@ -1,7 +1,7 @@
-"""Gates while transactions overlap: nobody is stranded, nobody is let in twice, and no ack waits for anybody.
+"""Gates while transactions overlap: no job is stranded or admitted twice, and no ack waits for a lock.
 
-Each test names the order in which two real connections lock, look and commit. Whatever it is, what waits in the end
-is let in by looks alone, and acks have a statement_timeout that a wait would hit.
+Each test fixes the order in which two connections lock, check and commit. In every order, checks of the gates alone
+must admit the waiting jobs. Acks have a statement_timeout, so they fail if they wait.
 
 Elsewhere: what each move does (test_gates.py); everything at once in running services (tests/process/test_gates.py).
 """
@@ -14,6 +14,7 @@ from datetime import timedelta
 import pytest
 
 from supervisor import enqueue as insert
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.gates import at_gate, bring_notes, gated, let_in, look
 from tests.support.queue import (
@@ -37,7 +38,7 @@ SECOND = timedelta(seconds=1)
 
 
 def held(db: Database, *, order: str | None = None, concurrency: tuple[str, int] | None = None) -> tuple[Holder, Held]:
-    """A worker that runs a job with these keys; its acks may wait for nobody."""
+    """A worker that runs a job with these keys. Its acks must not wait for a lock."""
     worker = Holder(db)
     gated(worker.conn, order=order, concurrency=concurrency)
     while look(worker.conn).looked:
@@ -52,7 +53,7 @@ def ack_and_claim(worker: Holder, job: Held, limit: int = 9) -> list[int]:
 
 
 def settled(db: Database) -> list[int]:
-    """Let in by looks alone, as their notes fall due."""
+    """Admit jobs only by checks of the gates, as their notes fall due."""
     conn = db.connect()
     for _ in range(3):
         bring_notes(db)
@@ -65,7 +66,7 @@ KEYS = [{"order": "a"}, {"concurrency": ("c", 1)}]
 
 @pytest.mark.parametrize("keys", KEYS, ids=["order", "concurrency"])
 def test_a_producer_commits_while_an_ack_is_not_committed(db: Database, keys: dict[str, object]) -> None:
-    """The ack has looked and seen nobody; the newcomer's own note is looked at after it."""
+    """The ack saw no waiting job. The note of the new job is checked afterwards."""
     worker, job = held(db, **keys)  # type: ignore[arg-type]
     worker.conn.autocommit = False
     assert ack_and_claim(worker, job) == []
@@ -111,7 +112,7 @@ def test_an_ack_that_is_rolled_back_has_let_nobody_in(db: Database, keys: dict[s
 
 
 def test_acks_of_one_key_that_overlap_give_all_places_away(db: Database) -> None:
-    """The second cannot have the lock, so it leaves a note; the first saw its place as taken."""
+    """The second cannot get the lock, so it leaves a note. The first saw the second's permit as taken."""
     (one, first), (two, second) = (held(db, concurrency=("c", 2)) for _ in range(2))
     waiting = [gated(one.conn, concurrency=("c", 2)) for _ in range(3)]
     one.conn.autocommit = two.conn.autocommit = False
@@ -138,7 +139,7 @@ def test_a_handlers_own_transaction_keeps_no_key_from_others(db: Database) -> No
 
 
 def test_a_row_that_an_operator_has_locked_is_passed_over_or_waited_for(db: Database) -> None:
-    """A cancel that is not committed: of an order its turn may still be its own, of the others the next one goes."""
+    """During an uncommitted cancel, a job keeps its turn in an ordering key. Other gates admit the next job."""
     worker = Holder(db)
     worker.conn.execute("set statement_timeout = '2s'")
     order = [gated(worker.conn, order="a") for _ in range(2)]
@@ -168,7 +169,7 @@ def test_an_operators_open_transaction_holds_up_no_ack(db: Database) -> None:
 
 
 def test_a_child_is_added_while_its_parents_ack_is_not_committed(db: Database) -> None:
-    """The ack cannot have seen the link, and the look sees the parent as it was: only the row's lock tells."""
+    """The ack cannot see the link, and the check sees the old parent. Only the row's lock shows the change."""
     worker = Holder(db)
     [parent] = enqueue(worker.conn)
     jobs = worker.claim(1).jobs
@@ -185,9 +186,10 @@ def test_a_child_is_added_while_its_parents_ack_is_not_committed(db: Database) -
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("end", ["cancelled", "dead", "replaced and cancelled", "rescheduled and cancelled", "swept"])
+@cases_share_db
 def test_nobody_waits_for_a_parents_end_that_is_not_committed(db: Database, end: str) -> None:
-    """A row that is changed and then deleted was waited for once, SKIP LOCKED notwithstanding: so the server follows
-    a row's newer versions. A look and an end waited for each other."""
+    """The server follows the versions of a row that was updated and then deleted, and may wait despite SKIP LOCKED.
+    A check of the gates and the end of a job must not deadlock there."""
     worker = Holder(db)
     parent = insert(worker.conn, "k", unique_key="u").id
     child = gated(worker.conn, after=[parent], failed="run")
@@ -249,7 +251,7 @@ def test_a_parents_ack_that_is_rolled_back_lets_no_child_go(db: Database) -> Non
 
 
 def test_a_link_that_is_committed_after_its_parents_ack(db: Database) -> None:
-    """The ack saw no link, and nobody will end again: the child's own note is enough."""
+    """The ack saw no link, and no other parent will end. The child's own note must be enough."""
     worker = Holder(db)
     [parent] = enqueue(worker.conn)
     jobs = worker.claim(1).jobs
@@ -278,7 +280,7 @@ def test_two_parents_end_in_transactions_that_overlap(db: Database) -> None:
 
 
 def test_a_retry_of_a_parent_that_is_not_committed_is_no_end_of_it(db: Database) -> None:
-    """In the snapshot of whoever looks the parent is dead, or queued; never neither."""
+    """In every snapshot the parent is either dead or queued."""
     worker = Holder(db)
     [parent] = enqueue(worker.conn)
     child = gated(worker.conn, after=[parent])
@@ -298,7 +300,7 @@ def test_a_retry_of_a_parent_that_is_not_committed_is_no_end_of_it(db: Database)
 # -- everything at once -------------------------------------------------------------------------
 
 
-# At each claim: how many of its keys run then, itself among them.
+# Records at each claim how many jobs of the same keys run, including the claimed one.
 AT_ONCE = """
 create table at_once (of_order bigint, of_concurrency bigint);
 create function note_at_once() returns trigger language plpgsql as $$ begin
@@ -363,12 +365,12 @@ def test_whatever_overlaps_nothing_is_stranded_and_nothing_exceeded(db: Database
             running += work(
                 conn, session, rng.randint(0, 4), acks=[job for job in ends if job not in others], lookback_s=5.0
             ).jobs
-            time.sleep(0.001)
+            time.sleep(0.001 if running or FULL else 0.02)
 
     def gatekeep(number: int, conn: Conn) -> None:
         while not stop.is_set():
-            look(conn)
-            time.sleep(0.002 * (1 + number))
+            busy = look(conn).looked > 0
+            time.sleep((0.002 if busy or FULL else 0.01) * (1 + number))
 
     def operate(_: int, conn: Conn) -> None:
         rng = random.Random(0)

@@ -1,6 +1,6 @@
-"""Jobs at gates, one move at a time: who is let in when, by what, and what becomes of those that wait.
+"""Jobs at gates, one move at a time: which job is admitted when, and what happens to the waiting ones.
 
-`look` is what a supervisor's gatekeeper sends. What is let in at an ack is there without it.
+`look` sends the statement of a supervisor's gatekeeper. An ack admits jobs without it.
 
 Elsewhere: transactions that overlap (test_gate_races.py); running services (tests/process/test_gates.py).
 """
@@ -13,6 +13,7 @@ import pytest
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Lane
+from tests.db.shared import cases_share_db
 from tests.db.test_plans import Explained, buffers, faults, nodes
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, let_in, look
@@ -29,6 +30,7 @@ from tests.support.queue import (
     sweep,
     work,
 )
+from tests.support.sizes import FULL
 
 SECOND = timedelta(seconds=1)
 
@@ -39,7 +41,7 @@ def worker(db: Database) -> Holder:
 
 
 def started(worker: Holder, *ids: int) -> list[Held]:
-    """Claim all there is, which is exactly these."""
+    """Claim all due jobs, and assert that they have these ids."""
     jobs = worker.claim(100).jobs
     assert [job.id for job in jobs] == list(ids)
     return jobs
@@ -186,7 +188,7 @@ def test_as_many_of_a_key_are_let_in_as_its_limit_says(db: Database, worker: Hol
 
 
 def test_each_job_has_the_limit_that_it_came_with(db: Database, worker: Holder) -> None:
-    """A lower limit waits for its turn, and those behind it with it: else it could wait for ever."""
+    """A job with a lower limit holds up the jobs behind it. Otherwise it could wait for ever."""
     wide = [gated(worker.conn, concurrency=("c", 3)) for _ in range(2)]
     narrow = gated(worker.conn, concurrency=("c", 1))
     behind = gated(worker.conn, concurrency=("c", 3))
@@ -248,7 +250,7 @@ def test_a_waiting_job_can_be_given_another_time(db: Database, worker: Holder) -
     assert db.rows("select id from supervisor.reschedule_job(%s)", [[late]]) == [(late,)]
     look(worker.conn)
     assert let_in(db) == [late]
-    # One that was let in and is put off gives its place to the next.
+    # An admitted job that is postponed gives its permit to the next.
     other = gated(worker.conn, concurrency=("c", 1))
     db.rows("select supervisor.reschedule_job(%s, p_delay => '1 hour')", [[late]])
     look(worker.conn)
@@ -304,6 +306,7 @@ def test_jobs_of_a_rate_start_one_by_one_and_never_sooner_than_that(db: Database
 
 
 @pytest.mark.parametrize("end", ["ack", "done", "failed", "released", "dead", "interrupted", "crashed"])
+@cases_share_db
 def test_the_start_of_a_run_counts_however_it_ends(db: Database, worker: Holder, end: str) -> None:
     first, second = (gated(worker.conn, rate=("r", 10, MINUTE)) for _ in range(2))
     look(worker.conn)
@@ -429,6 +432,7 @@ def test_a_parent_that_runs_again_is_waited_for(db: Database, worker: Holder) ->
 
 @pytest.mark.parametrize("before", [False, True], ids=["dies while waited for", "is dead when asked for"])
 @pytest.mark.parametrize("failed", ["hold", "cancel", "run"])
+@cases_share_db
 def test_a_dead_parent_holds_or_cancels_or_is_passed_over(
     db: Database, worker: Holder, failed: str, before: bool
 ) -> None:
@@ -510,7 +514,7 @@ def test_a_cancelled_child_waits_for_its_parents_again_when_it_is_retried(db: Da
 
 
 def test_a_child_of_thousands_costs_each_end_little(db: Database, worker: Holder) -> None:
-    """Not each end looks at all of them: that would be their square."""
+    """If each end read all parents, the cost would be quadratic."""
     parents = [
         row[0]
         for row in db.rows("insert into supervisor.job (kind) select 'k' from generate_series(1, 3000) returning id")
@@ -608,7 +612,7 @@ async def test_the_typed_function_says_the_same(db: Database) -> None:
 
 
 def fill(db: Database, waiting: int) -> None:
-    """So many that wait, of each kind, in the same lane as everything else."""
+    """Add *waiting* jobs to the default lane, spread over the gates order, concurrency and rate."""
     db.execute(
         "with added as (insert into supervisor.job (kind, gated, run_at)"
         "   select 'k', true, supervisor.parked_at() from generate_series(1, %s) returning id)"
@@ -642,7 +646,7 @@ def test_a_hundred_thousand_that_wait_cost_claims_nothing(db: Database, worker: 
 @pytest.mark.pg("15")
 @pytest.mark.parametrize("statistics", ["absent", "fresh", "misleading"])
 def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> None:
-    """Of jobs, of those that wait, of notes, links and starts: index ranges only, whatever the planner believes."""
+    """With any statistics, jobs, gates, notes, links and starts are read only by index ranges."""
     db.execute("alter table supervisor.gated set (autovacuum_enabled = off)")
     explained = Explained(db)
     tables = ("job", "gated", "gate_note", "job_after", "rate")
@@ -671,10 +675,10 @@ def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> 
         db.execute("vacuum analyze")
     everything()
     db.execute("delete from supervisor.job; delete from supervisor.gated; delete from supervisor.gate_note")
-    fill(db, 30_000)
+    fill(db, 30_000 if FULL else 10_000)
     if statistics == "fresh":
         db.execute("vacuum analyze")
-    explained.plans.clear()
+    explained.begin()
     everything()
     own = [
         (query, plan) for query, plan in explained.plans
@@ -692,7 +696,7 @@ def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> 
 
 
 def test_a_look_over_what_an_old_snapshot_keeps_starts_at_its_mark(db: Database, worker: Holder) -> None:
-    """Notes that were taken stay in the index; whoever has read them once need not do it again."""
+    """Deleted notes stay in the index. A gatekeeper that has read them does not read them again."""
     pin = db.connect(autocommit=False)
     pin.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
     pin.execute("select count(*) from supervisor.gate_note")

@@ -11,7 +11,7 @@ from supervisor.db.queries.database_health import HolderKind, TableHealth
 from supervisor.db.statements import statement
 from tests.support.database import Database
 from tests.support.servers import Server
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 
 pytestmark = pytest.mark.pg("15", "16", "18")
 
@@ -45,7 +45,7 @@ async def test_each_table_is_there_and_the_partitions_of_the_history_are_one(db:
 
 
 async def test_a_full_table_has_little_bloat_and_an_emptied_one_is_all_bloat(db: Database) -> None:
-    """The estimate stands on the server's statistics: what it says must be near what is so."""
+    """The estimate uses the server's statistics. It must be close to the real bloat."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     insert(db, 20_000)
     db.execute("vacuum analyze supervisor.job")
@@ -187,10 +187,11 @@ def rows_read(plan: dict[str, Any]) -> int:
 
 @pytest.mark.parametrize("statistics", ["absent", "fresh"])
 def test_looking_at_depths_reads_no_more_than_its_limit_however_many_jobs_wait(db: Database, statistics: str) -> None:
-    """Ten million queued must cost a look no more than thousands: what is read is counted, not timed."""
+    """Ten million queued jobs must cost no more than thousands. The test counts rows, not time."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
-    insert(db, 60_000)
-    insert(db, 60_000, due_in_s=3600)
+    count = 60_000 if FULL else 12_000
+    insert(db, count)
+    insert(db, count, due_in_s=3600)
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0) on conflict do nothing")
     if statistics == "fresh":
         db.execute("analyze supervisor.job")

@@ -16,7 +16,7 @@ USUAL = {"queue": "default", "priority": 0, "max_attempts": 20, "max_crashes": 3
 
 
 def declare(db: Database, kinds: dict[str, dict[str, Any]], ttl_s: float = 60) -> list[str]:
-    """As a supervisor with these handlers does; the kinds that only others have."""
+    """Declare these handlers as a supervisor does. Return the kinds that only other supervisors have."""
     return db.value("select others from supervisor.declare_kinds(%s::jsonb, %s)", [json.dumps(kinds), ttl_s])
 
 
@@ -95,7 +95,7 @@ def test_the_newest_set_of_handlers_counts_and_one_that_is_rolled_back_counts_ag
     assert declare(db, old) == []
     assert queue() == "old"
     assert declare(db, new) == ["gone"]
-    assert declare(db, old) == ["added"]  # as its supervisors go on saying during the deploy
+    assert declare(db, old) == ["added"]  # its supervisors repeat this during the deploy
     assert queue() == "new"
     db.execute("update supervisor.handler_version set expires_at = clock_timestamp() where kinds ? 'added'")
     assert declare(db, old) == []

@@ -1,4 +1,4 @@
-"""The service's own transactions hold nothing longer than they may, whatever becomes of their process."""
+"""The service's transactions release their locks in time, whatever happens to their process."""
 
 import asyncio
 
@@ -16,8 +16,7 @@ NOBODY = "host=127.0.0.1 port=1"
 async def test_a_recovery_that_is_cut_off_in_the_middle_does_not_keep_its_session_locked(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It once did, for as long as the server believed in the connection: the reaper steps over locked sessions,
-    so the jobs of that worker stayed running (found by the chaos run)."""
+    """The reaper skips locked sessions, so the jobs of that worker would stay running as long as the lock is held."""
     monkeypatch.setattr(link, "IDLE_MS", 300)
     one = link.Link(db.conninfo, name="cut off", statement_timeout_s=60, connect_timeout_s=5)
     await one.call(
@@ -71,7 +70,7 @@ async def test_callers_share_as_many_connections_as_are_in_use_and_one_when_it_i
 
 
 async def test_where_no_further_connection_is_to_be_had_callers_take_turns(db: Database) -> None:
-    """The server at its limit: whoever has a connection goes on with it."""
+    """When the server accepts no more connections, the open ones are still used."""
     addresses = [db.conninfo, NOBODY, NOBODY]
 
     def make() -> link.Link:

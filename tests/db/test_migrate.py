@@ -14,8 +14,11 @@ from supervisor.db import statements
 from supervisor.db.schema import migrate as migrate_module
 from supervisor.db.schema.migrate import Installed, MigrationReport, check_version, known_version, migrate
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, new_session_id, open_session, work
+from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
 
 KNOWN = known_version()
 
@@ -142,6 +145,7 @@ def test_a_name_that_needs_thinking_about_is_refused_before_anything_is_sent(can
     "name",
     ["'", '"', ";", "--", "$$", "\\", ".", "\n", "%", "{schema}", "select", "Ü", "a" * 128, "{", "}", "\t", "NULL"],
 )
+@cases_share_db
 def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, name: str) -> None:
     """B40: names are values, in arrays, notifications and registries alike."""
     from supervisor.db.queries.worker import Lane
@@ -149,7 +153,7 @@ def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, n
     lane = Lane(name, 0)
     conn = db.connect()
     db.execute("insert into supervisor.waiting values (1)")
-    db.execute("create table canary as select 1 as id")
+    db.execute("create table if not exists canary (id int); insert into canary values (1)")
     row = conn.execute("select id from supervisor.enqueue(%s, queue => %s, unique_key => %s)", [name, name, name])
     [(job,)] = row.fetchall()
     conn.execute(statements.statement("discover", "supervisor"))
@@ -284,7 +288,7 @@ def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
 def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They once queued behind its lock for 10 s at each try. Here each gives up after half a second, and none does."""
+    """Enqueues must not queue behind the migration's lock. Here each would fail after half a second."""
     _scripts(monkeypatch, "schema/migrations", [("9998_more", "alter table {schema}.job add column more int")])
     reader = db.connect(autocommit=False)
     reader.execute("select count(*) from supervisor.job")
@@ -292,17 +296,13 @@ def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
         migrating = pool.submit(migrate, db.conninfo, lock_timeout_s=60)
         conn = db.connect()
         conn.execute("set lock_timeout = '500ms'")
-        tries = 0
         waits = (
             "select count(*)::int from pg_locks where not granted and mode = 'AccessExclusiveLock' "
             "and database = (select oid from pg_database where datname = current_database())"
         )
-        waited = False
-        while tries < 3:
+        for _ in range(3):
+            wait_until(lambda: migrating.done() or db.value(waits), 50, "the migration waits for its lock")
             enqueue(conn, "t.noop")  # raises LockNotAvailable where it waits for longer
-            waiting = db.value(waits) > 0
-            tries += waiting and not waited
-            waited = waiting
             assert not migrating.done()
         reader.rollback()
         assert migrating.result(60).applied == ("9998_more",)
@@ -316,12 +316,17 @@ def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
 def test_claims_go_on_without_an_error_while_the_schema_is_migrated(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With functions replaced and a column added under them, ten times."""
+    """With functions replaced and a column added under them, several times. Both workers claim in between."""
     db.execute("insert into supervisor.job (kind) select 'k' from generate_series(1, 20000)")
     stop = threading.Event()
-    done = 0
+    claims = [0, 0]
 
-    def worker() -> int:
+    def both_claim() -> None:
+        """Wait for enough claims that the statements are prepared and their plans are cached."""
+        enough = [count + 12 for count in claims]
+        wait_until(lambda: all(workers[n].done() or claims[n] >= enough[n] for n in range(2)), 60, "both claim")
+
+    def worker(index: int) -> int:
         holder = Holder(db)
         count = 0
         held: list[Any] = []
@@ -330,12 +335,14 @@ def test_claims_go_on_without_an_error_while_the_schema_is_migrated(
             holder.settle(held[:1], "released")
             held = claim.jobs
             count += len(held)
+            claims[index] += 1
         return count
 
     with ThreadPoolExecutor(2) as pool:
-        workers = [pool.submit(worker) for _ in range(2)]
+        workers = [pool.submit(worker, index) for index in range(2)]
         try:
-            for number in range(10):
+            both_claim()
+            for number in range(10 if FULL else 3):
                 with monkeypatch.context() as patched:
                     column = f"alter table {{schema}}.job add column more{number} int"
                     extra = [
@@ -350,6 +357,7 @@ def test_claims_go_on_without_an_error_while_the_schema_is_migrated(
                     report = migrate(db.conninfo)
                     assert report.applied == (f"{100 + number:04}_more",)
                     assert report.functions_installed
+                both_claim()
         finally:
             stop.set()
         done = sum(one.result(30) for one in workers)

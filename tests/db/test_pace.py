@@ -14,11 +14,12 @@ import time
 import psycopg
 import pytest
 
-from supervisor.db.queries.worker import Lane
+from supervisor.db.queries.worker import Lane, Mark
 from tests.support.database import Database
 from tests.support.pace import most_in_a_period, starts_of
-from tests.support.queue import Claim, Conn, Holder, enqueue, new_session_id, open_session, work
+from tests.support.queue import Claim, Conn, Holder, enqueue, work
 from tests.support.queues import count, limit, settings
+from tests.support.sizes import FULL
 
 Q = (Lane("q", 0),)
 BOTH = (Lane("q", 0), Lane("other", 0))
@@ -34,7 +35,7 @@ def rate(db: Database, most: int, period_s: float = 1.0, queue: str = "q") -> No
 
 
 def in_a_minute(claim: Claim) -> bool:
-    """Whether its rate of one per minute is what is to be waited for."""
+    """Whether the claim has to wait for the rate of one per minute."""
     return claim.next_s is not None and 55 < claim.next_s < 60.1
 
 
@@ -122,7 +123,7 @@ def test_each_limit_is_set_and_taken_away_without_the_other(db: Database) -> Non
     ("most", "period_s"), [(1, 1), (3, 1), (10, 1), (50, 1), (51, 1), (400, 1), (3000, 10), (7, 3600)]
 )
 def test_under_saturation_no_period_has_more_and_each_has_nearly_all(db: Database, most: int, period_s: int) -> None:
-    """Whoever starts comes late, by up to 20 ms, and takes as many as it may or fewer."""
+    """Each claimer is up to 20 ms late, and starts the allowed number of jobs or fewer."""
     rate(db, most, period_s)
     clockwork, rng = Clockwork(db.connect()), random.Random(most)
     at, until = T0, T0 + int(2.5 * period_s * 1e6)
@@ -139,7 +140,7 @@ def test_under_saturation_no_period_has_more_and_each_has_nearly_all(db: Databas
     assert most_in_a_period(clockwork.starts, period) <= most
     whole = sum(T0 <= start < T0 + 2 * period for start in clockwork.starts) / 2
     assert whole >= 0.95 * most, f"{whole:g} of {most}"
-    # Evenly: in no 200 ms more than what is due in them, what may be made up for, and one.
+    # Starts are even: any 200 ms have at most their share, plus the allowed catch-up, plus one.
     assert most_in_a_period(clockwork.starts, 200_000) <= 0.2 / step_s + SLACK_S / step_s + 2
 
 
@@ -169,7 +170,7 @@ def test_starts_at_random_never_exceed_any_rate(db: Database) -> None:
 
 
 def test_a_clock_that_was_set_back_stops_no_queue(db: Database) -> None:
-    """What lies in its future is forgotten; from then on all is as ever."""
+    """Starts that lie in the future are forgotten. Then the rate applies as usual."""
     rate(db, 2)
     clockwork = Clockwork(db.connect())
     clockwork.start(T0, 2)
@@ -280,19 +281,23 @@ def test_an_old_snapshot_elsewhere_slows_no_claim_of_a_queue_with_a_rate(db: Dat
     from tests.db.test_plans import buffers
 
     worker = Holder(db)
-    enqueue(worker.conn, 900, queue="q")
+    db.execute("insert into supervisor.job (kind, queue) select 'k', 'q' from generate_series(1, 900)")
     rate(db, 1_000_000)
+    marks: dict[Lane, Mark] = {}
 
     def pages() -> int:
-        return max(buffers(worker.conn, lambda to: work(to, worker.session, 1, lanes=Q)) for _ in range(3))
+        return max(buffers(worker.conn, lambda to: work(to, worker.session, 1, lanes=Q, marks=marks)) for _ in range(3))
 
     for _ in range(6):
         worker.claim(1, lanes=Q)
     before = pages()
     with db.connect(autocommit=False) as pin:
+        pin.execute("set transaction isolation level repeatable read")
         pin.execute("select count(*) from supervisor.pace")
+        claim = worker.claim(1, lanes=Q)
         for _ in range(600):
-            worker.ack(*worker.claim(1, lanes=Q).jobs)
+            claim = worker.claim(1, lanes=Q, marks=marks, acks=claim.jobs)
+            marks.update(claim.marks)
         assert pages() <= before + 15
 
 
@@ -300,31 +305,34 @@ def test_an_old_snapshot_elsewhere_slows_no_claim_of_a_queue_with_a_rate(db: Dat
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("most", [20, 200])
 def test_eight_claimers_never_exceed_a_rate_and_reach_it(db: Database, most: int) -> None:
-    """By started_at of all that was claimed in some seconds; nobody sleeps for longer than it was told."""
+    """Counts started_at of all claims in some seconds. An empty claim sleeps as long as its answer asks."""
     seconds = 3.0
+    least_pause_s = 0.0 if FULL else SLACK_S / 2  # the rate makes up for such a delay
     with starts_of(db) as starts:
         admin = db.connect()
         rate(db, most)
         db.execute(
             "insert into supervisor.job (kind, queue) select 'k', 'q' from generate_series(1, %s)", [int(most * 10)]
         )
+        holders = [Holder(db) for _ in range(8)]
+        for holder in holders:  # the first claim of a session is slow, and must not count against the rate
+            enqueue(admin)
+            holder.ack(*holder.claim().jobs)
         until = time.monotonic() + seconds
         faults: list[BaseException] = []
 
-        def claimer() -> None:
+        def claimer(holder: Holder) -> None:
             try:
-                conn = db.connect()
-                session = new_session_id()
-                open_session(conn, session)
                 while time.monotonic() < until:
-                    claim = work(conn, session, 5, lanes=Q)
-                    work(conn, session, 0, acks=claim.jobs)
-                    if not claim.jobs and claim.next_s is not None:
-                        time.sleep(min(max(claim.next_s, 0.0), 1.0))
+                    claim = holder.claim(5, lanes=Q)
+                    if claim.jobs:
+                        holder.ack(*claim.jobs)
+                    else:
+                        time.sleep(min(max(claim.next_s or 0.0, least_pause_s), 1.0))
             except BaseException as error:
                 faults.append(error)
 
-        threads = [threading.Thread(target=claimer) for _ in range(8)]
+        threads = [threading.Thread(target=claimer, args=[holder]) for holder in holders]
         for thread in threads:
             thread.start()
         for thread in threads:

@@ -7,6 +7,7 @@ from tests.db.test_plans import buffers, scans
 from tests.support.database import Database
 from tests.support.queue import new_session_id, open_session, work
 from tests.support.queues import limit
+from tests.support.sizes import FULL
 
 LANE = Lane("default", 0)
 JOBS = 20_000
@@ -55,7 +56,7 @@ def test_a_claim_costs_the_same_after_twenty_thousand_jobs_under_a_pin(db: Datab
 
 @pytest.mark.pg("15", "18")
 def test_a_claim_of_a_queue_with_a_limit_costs_the_same_under_a_pin(db: Database) -> None:
-    """Each claim writes who has the places; under a pin all that was ever written stays, and is not read."""
+    """Each claim records the holders of the permits. An old snapshot keeps these rows; claims must not read them."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     db.execute("alter table supervisor.place set (autovacuum_enabled = off)")
     limit(db, 1, "default")
@@ -89,8 +90,17 @@ def test_a_claim_of_a_queue_with_a_limit_costs_the_same_under_a_pin(db: Database
         return costs
 
     first = drain(100)
-    for _ in range(3):
-        drain(1000)
+    if FULL:
+        for _ in range(3):
+            drain(1000)
+    else:  # the dead rows of 3,000 runs: two versions of each job, and one row of permits for each claim
+        db.execute("insert into supervisor.job (kind) select 'k' from generate_series(1, 3000)")
+        db.execute("update supervisor.job set claims = 1")
+        db.execute("delete from supervisor.job")
+        db.execute(
+            "select supervisor.take_places(queue, turn + n, ids, tokens)"
+            " from supervisor.place, generate_series(0, 2999) n"
+        )
     last = drain(100)
     assert max(last) <= 2 * max(first) + 20, (first, last)
     kept = db.value("select pg_relation_size('supervisor.place')")

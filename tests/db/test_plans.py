@@ -3,8 +3,9 @@
 PostgreSQL 15 is Debian's and has auto_explain, so there the plans inside the functions are read; on 16 and
 18 the pages that a call touches and the table's counter of sequential scans say the same.
 
-The sizes of B13 are a tenth of the stated ones; TEST_FULL=1 in the environment takes the whole:
-3,000,000 finished jobs, 1,000,000 scheduled, 200,000 in a queue that nobody serves, 2,000 claims.
+TEST_FULL=1 takes the stated sizes of B13: 3,000,000 finished jobs, 1,000,000 scheduled, 200,000 in a queue that no
+worker serves, 2,000 claims. The default is a fiftieth of the jobs and 200 claims. An index of that size has few pages,
+so the test also counts the rows and index entries that a claim reads.
 """
 
 import json
@@ -26,14 +27,15 @@ from tests.support.queue import Conn, Held, move_session, new_session_id, open_s
 from tests.support.queues import limit, settings
 from tests.support.sizes import FULL
 
-TIMES = 10 if FULL else 1
+TIMES = 50 if FULL else 1
+AHEAD = 198_000 if FULL else 18_000
 STATISTICS = ("absent", "fresh", "misleading")
 LANES = [Lane(f"q{n:02}", 0) for n in range(20)]
 Plan = dict[str, Any]
 
 
 def fill(db: Database, ready: int, ahead: int, unserved: int = 0, finished: int = 0) -> None:
-    """Ready jobs in 20 queues, others scheduled in the same queues for next month, the rest out of the way."""
+    """Add ready and scheduled jobs to 20 queues, *unserved* jobs to another queue, and *finished* ones to history."""
     db.execute(
         "insert into supervisor.job (kind, queue, run_at)"
         " select 'k', 'q' || to_char(n %% 20, 'FM00'), clock_timestamp() - interval '1 min'"
@@ -133,7 +135,6 @@ class Explained:
         self.conn: Conn = psycopg.connect(db.server.superuser_conninfo(db.name), autocommit=True)
         self.conn.execute("load 'auto_explain'")
         for name, value in (
-            ("auto_explain.log_min_duration", "0"),
             ("auto_explain.log_nested_statements", "on"),
             ("auto_explain.log_format", "json"),
             ("client_min_messages", "log"),
@@ -141,6 +142,10 @@ class Explained:
             self.conn.execute(f"set {name} = {value}".encode())
         self.plans: list[tuple[str, Plan]] = []
         self.conn.add_notice_handler(self._notice)
+
+    def begin(self) -> None:
+        """Collect the plans from now on."""
+        self.conn.execute("set auto_explain.log_min_duration = 0")
 
     def _notice(self, diagnostic: psycopg.errors.Diagnostic) -> None:
         text = diagnostic.message_primary or ""
@@ -152,12 +157,12 @@ class Explained:
 @pytest.mark.pg("15")
 @pytest.mark.parametrize("statistics", STATISTICS)
 def test_no_hot_statement_scans_or_sorts_jobs(db: Database, statistics: str) -> None:
-    """B13: with 200,000 rows, with plans cached while the table was empty and with fresh ones."""
+    """B13: on a large table, with plans cached while the table was empty and with fresh ones."""
     cached = Explained(db)
-    prepared(db, statistics, [cached.conn], ready=2000, ahead=198_000)
+    prepared(db, statistics, [cached.conn], ready=2000, ahead=AHEAD)
     fresh = Explained(db)
     for explained in (cached, fresh):
-        explained.plans.clear()
+        explained.begin()
         assert everything(db, explained.conn) == 10
         of_jobs = [(query, plan) for query, plan in explained.plans if reads_jobs(plan)]
         assert len(of_jobs) > 30
@@ -175,10 +180,10 @@ def test_no_statement_of_queues_with_settings_scans_or_sorts_jobs(db: Database, 
     cached = Explained(db)
     for number in (0, 1, 2):
         limit(db, 5, f"q{number:02}")
-    prepared(db, statistics, [cached.conn], ready=2000, ahead=198_000)
+    prepared(db, statistics, [cached.conn], ready=2000, ahead=AHEAD)
     fresh = Explained(db)
     for explained in (cached, fresh):
-        explained.plans.clear()
+        explained.begin()
         assert everything(db, explained.conn) == 10
         [one, *_] = settings(db)
         counting = Counting(one)
@@ -201,6 +206,16 @@ def scans(conn: Conn) -> int:
     row = conn.execute("select seq_scan from pg_stat_user_tables where relid = 'supervisor.job'::regclass").fetchone()
     assert row is not None
     return int(row[0])
+
+
+def entries_read(conn: Conn) -> int:
+    """Rows and index entries that all scans of jobs and of their history have read so far."""
+    conn.execute("select pg_stat_force_next_flush()")
+    [(count,)] = conn.execute(
+        "select sum(pg_stat_get_tuples_returned(oid)) from pg_class"
+        " where relnamespace = 'supervisor'::regnamespace and relname ~ '^(job|history)'"
+    ).fetchall()
+    return int(count)
 
 
 def buffers(conn: Conn, run: Callable[[Conn], Any]) -> int:
@@ -235,17 +250,17 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
     conn = db.connect()
     prepared(
         db, statistics, [conn],
-        ready=1000, ahead=100_000 * TIMES, unserved=20_000 * TIMES, finished=300_000 * TIMES,
+        ready=1000, ahead=20_000 * TIMES, unserved=4_000 * TIMES, finished=60_000 * TIMES,
     )  # fmt: skip
     session = new_session_id()
     open_session(conn, session)
     work(conn, session, 1, lanes=LANES)
     before = scans(conn)
     marks: dict[Lane, Mark] = {}
-    touched = []
+    touched, read = [], []
     took: list[float] = []
     pids = (os.getpid(), conn.info.backend_pid)
-    for number in range(200 * TIMES):
+    for number in range(2000 if FULL else 200):
         claim = partial(
             work,
             session=session,
@@ -255,13 +270,16 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
             lookback_s=0.25,
         )
         if number % 10 == 0:
+            read_before = entries_read(conn)
             touched.append(buffers(conn, claim))
+            read.append(entries_read(conn) - read_before)
         else:
             began, starved = time.monotonic(), sum(map(proc.starved_s, pids))
             marks.update(claim(conn).marks)
             took.append(time.monotonic() - began - (sum(map(proc.starved_s, pids)) - starved))
     assert scans(conn) == before
     assert max(touched) < 500, touched
+    assert 0 < max(read) < 1000, read  # fewer than the scheduled jobs of a single lane
     took.sort()
     median, p99 = took[len(took) // 2], took[-(len(took) // 100) - 1]
     print(f">>> {len(took)} claims: median {median * 1e3:.1f} ms, p99 {p99 * 1e3:.1f} ms")
@@ -272,7 +290,7 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("statistics", STATISTICS)
 def test_an_end_of_runs_touches_few_pages_however_big_the_table(db: Database, statistics: str) -> None:
-    """Acks once took the lane index for a look-up by id and read all of it."""
+    """An ack that used the lane index to look up an id would read the whole index."""
     conn = db.connect()
     prepared(db, statistics, [conn], ready=2000, ahead=50_000)
     session = new_session_id()

@@ -1,4 +1,4 @@
-"""Projects on the embedded server do not see each other's jobs; what was stored for all stays in sight of all."""
+"""Projects on the embedded server do not see each other's jobs. An existing shared database stays shared."""
 
 from pathlib import Path
 

@@ -18,7 +18,7 @@ select c.oid::regclass::text, array_agg(quote_ident(a.attname) order by a.attnum
 
 
 def refusing(db: Database) -> dict[str, str]:
-    """Tables that something cannot be done to, and the server's reason. The server checks that without any row."""
+    """Tables that refuse a write, with the server's reason. The server checks this even without rows."""
     found = {}
     for table, columns in db.rows(TABLES):
         names = ", ".join(columns)

@@ -1,4 +1,4 @@
-"""A job of a kind that no worker here knows keeps nobody of its keys waiting."""
+"""A job of a kind that no worker here knows does not hold up other jobs of its keys."""
 
 from typing import Any
 

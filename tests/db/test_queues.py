@@ -15,6 +15,7 @@ from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries.worker import Lane, Mark, numbers, quoted
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.db.statements import statement
+from tests.db.shared import cases_share_db
 from tests.db.test_plans import buffers
 from tests.support.database import Database
 from tests.support.queue import (
@@ -61,7 +62,7 @@ def test_a_worker_holds_no_more_jobs_of_a_queue_than_it_may(db: Database) -> Non
 
     session = new_session_id()
     open_session(conn, session)
-    # A worker that has not counted gets none, and is told to count.
+    # A worker that has not counted gets no job, and the answer asks it to count.
     assert claim(None) == (["other"], True, False)
     assert claim(2) == (["q"], True, True)
     assert claim(3) == ([], True, False)
@@ -70,7 +71,7 @@ def test_a_worker_holds_no_more_jobs_of_a_queue_than_it_may(db: Database) -> Non
     # With a limit of the cluster the smaller one counts.
     limit(db, 7)
     assert claim(0) == (["q"], True, False)
-    # Where only that one is left, nobody counts within workers.
+    # If only that limit is left, workers do not count.
     db.rows("select supervisor.unset_queue('q', what => 'max_per_worker')")
     assert running(db) == 7
     assert [one.max_per_worker for one in settings(db)] == [None]
@@ -96,6 +97,7 @@ def test_a_worker_holds_no_more_jobs_of_a_queue_than_it_may(db: Database) -> Non
         ("resume_queue(null)", "queue must be 1 to 128 bytes long, not null"),
     ],
 )
+@cases_share_db
 def test_bad_settings_are_refused_before_any_write(db: Database, call: str, text: str) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue) as refused:
         db.execute(f"select supervisor.{call}")
@@ -176,7 +178,7 @@ def low_water(conn: Conn, lane: Lane) -> tuple[bool, bool, Mark]:
 
 
 def test_a_paused_queues_jobs_are_not_taken_for_ones_of_unknown_kinds(db: Database) -> None:
-    """They are due for long, but nobody who knows them was let near."""
+    """They are long overdue, but no worker that knows their kind could claim them."""
     conn = db.connect()
     enqueue(conn, 1, queue="q")
     enqueue(conn, 1, queue="other")
@@ -353,7 +355,7 @@ def test_counting_reads_a_large_queue_in_parts(db: Database, monkeypatch: pytest
 
 
 def test_an_operators_open_transaction_stops_its_queue_and_nothing_else(db: Database) -> None:
-    """Acks wait behind no one who changes settings."""
+    """Acks do not wait for a transaction that changes settings."""
     worker, operator = Holder(db), db.connect(autocommit=False)
     enqueue(worker.conn, 5, queue="q")
     enqueue(worker.conn, 5, queue="other")
@@ -387,7 +389,7 @@ def test_what_the_release_before_sends_obeys_the_settings_too(db: Database) -> N
 
 
 def test_the_mark_of_a_paused_or_full_lane_stays_before_its_jobs(db: Database) -> None:
-    """Whoever claims elsewhere meanwhile, and the parent, must not think that such a lane was read to its end."""
+    """Neither the parent nor a worker that claims from other lanes may treat such a lane as read to its end."""
     worker, other = Holder(db), Holder(db)
     db.execute(
         "insert into supervisor.job (kind, queue, run_at)"
@@ -406,7 +408,7 @@ def test_the_mark_of_a_paused_or_full_lane_stays_before_its_jobs(db: Database) -
 
 @pytest.mark.parametrize("state", ["paused", "full"])
 def test_a_hundred_thousand_jobs_that_may_not_run_cost_claims_nothing(db: Database, state: str) -> None:
-    """Pages of a claim of another queue, and of a claim of their own, with them at the head and without."""
+    """Compares the pages of claims from their queue and from another one, with and without the backlog."""
     worker = Holder(db)
     lanes = [Lane("q", -5), Lane("q", 0), Lane("other", 0)]
     limit(db, 1) if state == "full" else db.rows("select supervisor.pause_queue('q')")
@@ -441,14 +443,19 @@ def test_a_hundred_thousand_jobs_that_may_not_run_cost_claims_nothing(db: Databa
 @pytest.mark.timeout(300)
 def test_eight_claimers_never_exceed_a_limit_that_changes(db: Database) -> None:
     """By count: what is leased, after every claim; with runs that end in every way and holders that are lost."""
-    jobs, most = (4000, 5) if FULL else (500, 3)
+    jobs, most = (4000, 5) if FULL else (150, 3)
     admin = db.connect()
     enqueue(admin, jobs, queue="q")
     limit(db, most)
     allowed = [most]
+    ready = threading.Barrier(8)
     seen: list[tuple[int, int]] = []
     faults: list[BaseException] = []
     stop = threading.Event()
+
+    def count_leased(conn: Conn) -> None:
+        [(leased,)] = conn.execute("select count(*) from supervisor.job where lease is not null").fetchall()
+        seen.append((leased, max(allowed[-2:])))
 
     def claimer(number: int) -> None:
         rng = random.Random(number)
@@ -456,11 +463,14 @@ def test_eight_claimers_never_exceed_a_limit_that_changes(db: Database) -> None:
         session = new_session_id()
         open_session(conn, session)
         held: list[Held] = []
+        ready.wait(60)
         while not stop.is_set():
             ends = [job for job in held if rng.random() < 0.7]
             held = [job for job in held if job not in ends]
             claim = work(conn, session, rng.randint(1, 4), lanes=Q, acks=ends)
             held += claim.jobs
+            if claim.jobs:
+                count_leased(conn)
             if claim.jobs and rng.random() < 0.1:  # lost: its jobs are swept
                 close_session(conn, session)
                 sweep(conn, Q[0], base_s=0.0, cap_s=0.0)
@@ -479,10 +489,8 @@ def test_eight_claimers_never_exceed_a_limit_that_changes(db: Database) -> None:
         thread.start()
 
     def count_and_change() -> bool:
-        row = admin.execute("select count(*) from supervisor.job where queue = 'q' and lease is not null").fetchone()
-        assert row is not None
-        seen.append((row[0], max(allowed[-2:])))
-        if len(seen) % 50 == 0:
+        count_leased(admin)
+        if len(seen) >= 25 * len(allowed):
             allowed.append(2 if allowed[-1] == most else most)
             admin.execute("select supervisor.set_queue('q', max_running => %s)", [allowed[-1]])
         return bool(faults) or db.value("select not exists (select from supervisor.job)")

@@ -8,6 +8,8 @@ from datetime import timedelta
 import pytest
 
 from supervisor.db.queries.worker import note_spent_sync
+from supervisor.db.statements import statement
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
 from tests.support.queue import Held, Holder
@@ -30,12 +32,14 @@ def start(worker: Holder, job: int) -> Held:
 def wait_s(db: Database, worker: Holder) -> float:
     """For how long after the last start the next job waits, as the check of its gate says."""
     bring_notes(db)
-    next_s = look(worker.conn).next_s
+    # One statement reads both times, so that a delay of this process does not count.
+    [(next_s, since)] = worker.conn.execute(
+        b"select next_s, extract(epoch from clock_timestamp() - greatest((select max(started_at) from supervisor.rate),"
+        b" (select max(started_at) from supervisor.job)))::float8"
+        b" from (" + statement("pass_gates", db.schema) + b") as checked (looked, let_in, next_s)",
+        {"since": 0.0, "most": 200},
+    ).fetchall()
     assert next_s is not None
-    since = db.value(
-        "select extract(epoch from clock_timestamp() - max(at))::float8 from (select max(started_at) as at"
-        " from supervisor.rate union all select max(started_at) from supervisor.job) x"
-    )
     return float(next_s + since)
 
 
@@ -56,6 +60,7 @@ def test_the_next_start_waits_for_what_the_last_one_cost(db: Database, worker: H
     [(20_000, 12.0), (10_000, 6.0), (5_000, 3.0), (0, None), (500_000, 300.0), (2**62, 600.0)],
 )
 @pytest.mark.parametrize("end", ["ack", "failed"])
+@cases_share_db
 def test_what_a_run_really_cost_counts_from_its_end(
     db: Database, worker: Holder, spent: int, waits_s: float | None, end: str
 ) -> None:

@@ -1,4 +1,4 @@
-"""Bloated indexes rebuilt, look by look: when, when not, and what is left behind when it fails."""
+"""Rebuilds of bloated indexes, check by check: when they happen, and what a failed one leaves behind."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -24,12 +24,12 @@ from tests.support.servers import Server
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until_async
 
-# How it is built and who may build it is not the same in both, how it waits and gives way is.
+# The versions differ in how an index is built and who may build it. Waiting and giving way are the same.
 pytestmark = pytest.mark.pg("15", "18") if FULL else pytest.mark.pg("18")
 
-# Nothing old is waited for long.
+# Waits only briefly for old transactions.
 HASTY: Final = RebuildLimits(old_s=0.0, patience_s=0.2, step_s=0.05, lock_s=0.5)
-# Whatever there is counts as young: the rebuild begins and meets it.
+# Treats every transaction as young, so the rebuild begins and runs into it.
 BLIND: Final = RebuildLimits(old_s=3600, patience_s=0.2, step_s=0.05, lock_s=0.5)
 HELD: Final = {
     "a snapshot": ["set transaction isolation level repeatable read", "select count(*) from effects"],
@@ -42,7 +42,7 @@ HELD: Final = {
 async def rebuilding(
     db: Database, address: str | None = None, *, limits: RebuildLimits = HASTY, **flags: Any
 ) -> AsyncIterator[Reindexer]:
-    """A supervisor's rebuilder, which looks when it is told to."""
+    """A supervisor's rebuilder that checks only when the test calls it."""
     address = address or db.conninfo
     link = Link(address, name="test shared", statement_timeout_s=15, connect_timeout_s=5)
     settings = Settings.load(**{"database_url": address, "rebuild_indexes_mb": 1, **flags})
@@ -151,7 +151,7 @@ async def test_what_it_meets_ends_it_soon_and_what_it_leaves_is_dropped_first(db
         await wait_until_async(lambda: not db.server_sessions(SESSION), 5, "the connection is closed")
 
         holder.rollback()
-        db.execute("create index theirs_ccnew on supervisor.job (kind)")  # named like one, and of nobody's index
+        db.execute("create index theirs_ccnew on supervisor.job (kind)")  # named like a leftover, but not ours
         db.server.execute(
             "update pg_index set indisvalid = false where indexrelid = 'supervisor.theirs_ccnew'::regclass", db.name
         )
@@ -161,7 +161,7 @@ async def test_what_it_meets_ends_it_soon_and_what_it_leaves_is_dropped_first(db
         assert left(db) == ["theirs_ccnew"], "only what a rebuild of ours has left"
         assert remembered(db)[index][0] == "failed", "it is not tried again at once"
 
-        if what == "a reader":  # which was met after the new index had taken the old one's place
+        if what == "a reader":  # it blocks the rebuild only after the indexes were swapped
             assert sizes(db)[index] < 0.2 * before[index]
             return
         db.execute("update supervisor.rebuild set next_at = now() where index_name = %s", [index])
@@ -187,7 +187,7 @@ async def test_one_in_the_cluster_at_a_time(db: Database) -> None:
 
 
 async def test_it_gives_way_to_whoever_needs_the_table(db: Database) -> None:
-    """A vacuum by hand, a migration: the one would wait as long as it works, the other and all claims behind it too."""
+    """A manual vacuum or a migration would wait for the rebuild, and all claims would wait behind the migration."""
     bloat(db)
     holder = hold(db, "a writer")
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
@@ -241,7 +241,7 @@ async def test_a_worker_may_rebuild_and_not_drop(db: Database, roles: Roles) -> 
     async with rebuilding(db, address) as one:
         await one.look()
         assert [outcome for outcome, _ in remembered(db).values()] == ["done"]
-        # Of others it cannot see since when their transactions are open: those that stay are not young.
+        # A worker cannot see the age of other roles' transactions. It treats those that stay open as old.
         holder = hold(db, "a snapshot")
         with capture_logs() as log:
             await one.look()

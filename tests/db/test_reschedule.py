@@ -1,4 +1,4 @@
-"""An operator gives queued jobs another time: only queued ones, never out of sight, never in a worker's way."""
+"""An operator reschedules jobs. Only queued jobs move, workers still find them, and no worker is blocked."""
 
 import threading
 from datetime import UTC, datetime, timedelta
@@ -79,7 +79,7 @@ def test_waiting_supervisors_are_told_where_to_look(db: Database) -> None:
 
 
 def test_a_job_that_is_being_claimed_is_left_alone(db: Database) -> None:
-    """The claim that came first wins: the order waits for it and finds the job running."""
+    """The earlier claim wins: the command waits for it and finds the job running."""
     [job_id] = enqueue(db.connect())
     claimer = db.connect(autocommit=False)
     claimer.execute("update supervisor.job set lease = 5, claims = claims + 1 where id = %s", [job_id])

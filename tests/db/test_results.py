@@ -1,4 +1,4 @@
-"""Results in the database: under the run's fence, for their time; who waits is told, and nobody else asks."""
+"""Results in the database are fenced by the run's token, and expire. Only waiters cause notifications."""
 
 import asyncio
 import threading
@@ -78,7 +78,7 @@ def test_a_result_of_a_run_that_lost_its_lease_is_not_kept(db: Database) -> None
     sweep(other.conn, base_s=0.0)
     again = wait_until(lambda: other.claim(2).jobs, what="claimed again")
     assert first.id in [one.id for one in again]
-    # A session that lives, and a token that has passed.
+    # The session is alive, but the token is stale.
     third = Holder(db)
     assert finish(third, first, second) == []
     db.execute("update supervisor.job set lease = %s, claims = 1 where id = %s", [third.session, first.id])
@@ -123,7 +123,7 @@ def test_progress_is_fenced_and_hot(db: Database) -> None:
     assert say(one, job._replace(token=job.token + 1), 0.5) == 0
     row = stored(db, job.id)
     assert (row["progress"], row["progress_note"]) == (0.25, "a quarter")
-    # Somebody is ending it: a word about its progress waits for nobody.
+    # Another transaction is ending the job. A report of progress does not wait for it.
     with db.connect(autocommit=False) as busy:
         busy.execute("select from supervisor.job for update")
         assert say(one, job, 0.75) == 0
@@ -208,7 +208,7 @@ def test_more_ids_than_a_notification_holds_come_in_parts(db: Database) -> None:
 
 
 def test_whoever_registers_while_the_end_is_under_way_is_told_to_ask_again(db: Database) -> None:
-    """The end has been written and not committed: its author has looked for waiters and saw none."""
+    """The end is written but not committed. Its transaction has found no waiters."""
     one = Holder(db)
     enqueue(one.conn)
     [job] = one.claim().jobs
@@ -221,7 +221,7 @@ def test_whoever_registers_while_the_end_is_under_way_is_told_to_ask_again(db: D
 
 
 def test_an_end_waits_for_one_who_registers_and_then_sees_it(db: Database) -> None:
-    """The other way round: the registration is not committed when the job ends. The ack waits for it, and tells."""
+    """The registration is not yet committed when the job ends. The ack waits for it, and then notifies."""
     one = Holder(db)
     enqueue(one.conn)
     [job] = one.claim().jobs

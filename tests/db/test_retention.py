@@ -1,4 +1,4 @@
-"""What is kept, for how long, and that cleaning up never stands in anybody's way (B37)."""
+"""What is kept and for how long. Cleaning up blocks no other work (B37)."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -130,7 +130,7 @@ def test_an_ack_succeeds_without_a_partition_for_its_day(db: Database) -> None:
 def test_partitions_past_their_age_are_dropped_one_by_one_and_no_others(db: Database) -> None:
     old = sorted(make_old(db, age) for age in (9, 30, 400))
     kept = [make_old(db, age) for age in (1, 7)]
-    db.execute("create table supervisor.history_20010101 (x int)")  # not a partition: somebody's own
+    db.execute("create table supervisor.history_20010101 (x int)")  # a user's table, not a partition
     conn = db.connect()
     assert [drop_partitions(conn) for _ in range(4)] == [[old[0]], [old[1]], [old[2]], []]
     assert set(kept) < set(partitions(db))
@@ -139,7 +139,7 @@ def test_partitions_past_their_age_are_dropped_one_by_one_and_no_others(db: Data
 
 @pytest.mark.pg("15", "16", "18")
 def test_a_reader_of_the_history_stops_neither_acks_nor_the_next_drop(db: Database) -> None:
-    """A drop that waited for a dump queued every ack behind it: it gives up and comes again."""
+    """A drop that waits for a dump would block every ack. So it gives up and tries again later."""
     name = make_old(db, 9)
     reader = db.connect(autocommit=False)
     reader.execute("select count(*) from supervisor.history")

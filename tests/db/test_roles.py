@@ -1,4 +1,4 @@
-"""The queue's roles: what each must not do is tried, as that role; what it must be able to do is done."""
+"""The queue's roles: each one tries what it must be able to do, and what it must not."""
 
 import asyncio
 import re
@@ -23,7 +23,7 @@ from tests.support.service import ROOT
 TABLE_RIGHTS: Final = ("select", "insert", "update", "delete", "truncate")
 DAY: Final = re.compile(r"(history|outbox_sent)_\d{8}")
 TRIGGERS: Final = ("job_enqueued", "outbox_added", "set_part", "to_log")
-"""Functions that nobody can call."""
+"""Trigger functions, which cannot be called directly."""
 
 
 def relations(db: Database, kinds: str) -> set[str]:
@@ -62,12 +62,11 @@ def may(conn: psycopg.Connection[Any], statement: str) -> bool:
     """Whether the server lets this login do it; undone in any case."""
     with conn.transaction(force_rollback=True):
         try:
-            with conn.transaction():
-                conn.execute(statement.encode())
+            conn.execute(statement.encode())
         except errors.InsufficientPrivilege:
             return False
         except (errors.NotNullViolation, errors.FeatureNotSupported, errors.ObjectNotInPrerequisiteState):
-            return True  # it came past the question of rights
+            return True  # the check of rights has passed
     return True
 
 
@@ -83,7 +82,7 @@ def acls(db: Database) -> list[tuple[Any, ...]]:
 
 
 def test_every_table_view_and_function_has_its_rights_stated(db: Database) -> None:
-    """Whoever adds one says in supervisor/db/schema/roles.py who may use it; this names the one that was forgotten."""
+    """Each new object needs its rights in supervisor/db/schema/roles.py. This test names a forgotten one."""
     assert relations(db, "rpvm") == set(TABLES)
     assert relations(db, "S") == set(SEQUENCES)
     assert {name for name, *_ in functions(db)} == set(FUNCTIONS)
@@ -117,6 +116,7 @@ def test_each_role_has_exactly_the_rights_stated(db: Database, roles: Roles) -> 
     )
     days = [row[0] for row in db.rows("select relname from pg_class where relname ~ '^history_[0-9]{8}$' limit 1")]
     assert days
+    calls = functions(db)
     for purpose in PURPOSES:
         conn = roles.connect(purpose)
         wrong = [
@@ -129,7 +129,7 @@ def test_each_role_has_exactly_the_rights_stated(db: Database, roles: Roles) -> 
         ]
         wrong += [
             f"{purpose}: may call {name}"
-            for name, call, _, _ in functions(db)
+            for name, call, _, _ in calls
             if purpose not in FUNCTIONS[name] and name not in TRIGGERS and may(conn, f"select * from {call}")
         ]
         assert wrong == []
@@ -162,14 +162,14 @@ def test_no_role_changes_what_there_is(db: Database, roles: Roles, purpose: str)
     before = acls(db)
     conn = roles.connect(*([] if purpose == "nobody" else [purpose]))
     assert [statement for statement in CHANGES if may(conn, statement)] == []
-    if purpose in ("worker", "operator", "reader"):  # a grant of what is not one's own is a warning and no error
+    if purpose in ("worker", "operator", "reader"):  # a grant by a non-owner only warns
         conn.execute("grant select on supervisor.jobs to public")
         assert acls(db) == before
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
 def test_public_has_nothing(db: Database, roles: Roles) -> None:
-    """Not even a role that was let into the schema by somebody else may call or read anything in it."""
+    """Even a role that was granted usage of the schema may call and read nothing in it."""
     conn = roles.connect()
     assert not may(conn, "select id from supervisor.enqueue('k')")
     assert not may(conn, "select 1 from supervisor.jobs")
@@ -199,7 +199,7 @@ def test_again_changes_nothing_and_takes_back_what_is_not_stated(db: Database, r
 
 
 def test_a_plain_migrate_grants_again_what_it_installs(db: Database, roles: Roles) -> None:
-    """The next release brings functions: its workers must not meet a refusal because nobody thought of the roles."""
+    """A new release adds functions. Its workers need the rights even if the migration does not ask for roles."""
     before = acls(db)
     worker = names(roles.prefix)["worker"]
     db.execute("drop function supervisor.own_priority")
@@ -223,7 +223,7 @@ def test_a_role_that_was_dropped_does_not_come_back_by_itself(db: Database, role
 
 
 def test_without_the_right_to_create_roles_the_sql_for_a_dba_is_in_the_error(blank_db: Database) -> None:
-    """Nothing is changed; with what it names run by a superuser, the same command works."""
+    """Nothing changes. After a superuser has run the SQL from the error, the same command works."""
     made = Roles(blank_db)
     try:
         with pytest.raises(RolesRefused, match=f"role '{ROLE}' may not create roles, and nothing was changed") as error:
@@ -386,7 +386,7 @@ def test_names_put_in_the_way_are_not_run_with_the_owners_rights(
 
 
 def test_retention_is_not_a_way_around_missing_rights(db: Database, roles: Roles) -> None:
-    """Ages below nothing drop no day that has not ended, and nobody can have a thousand partitions made."""
+    """A negative age drops no day that has not ended, and no caller can create a thousand partitions."""
     conn = roles.connect("worker")
     days = "select count(*)::int from pg_inherits where inhparent = 'supervisor.history'::regclass"
     before = db.value(days)

@@ -19,7 +19,7 @@ from tests.support.servers import PASSWORD, ROLE
 
 
 class Silent:
-    """Hosts that take connections and never say a word, as a machine does whose packets are lost."""
+    """Hosts that accept connections and never answer, like a machine whose packets are lost."""
 
     def __init__(self, sockets: list[socket.socket]) -> None:
         self._sockets = sockets
@@ -54,7 +54,7 @@ def behind(db: Database, silent: Silent) -> str:
 
 
 async def test_two_silent_hosts_before_the_good_one_do_not_use_up_its_time(db: Database, silent: Silent) -> None:
-    """They once did: the service never connected."""
+    """Otherwise the service would never connect."""
     address = link.service_conninfo(behind(db, silent), "patient", 1)
     async with await link.connect(address, statement_timeout_s=5, connect_timeout_s=1) as conn:
         assert (await (await conn.execute("select current_database()")).fetchone()) == (db.name,)
@@ -85,7 +85,7 @@ def test_several_hosts_of_a_service_file_are_found(
 async def test_an_address_in_a_file_is_read_again_for_each_connection(
     db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The password that a process began with once held for ever."""
+    """A process must not keep the password that it started with."""
     monkeypatch.setattr(secrets, "_sources", {})
     secret = tmp_path / "address"
     secret.write_text(db.conninfo)

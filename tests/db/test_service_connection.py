@@ -1,4 +1,4 @@
-"""The service's own connections: statements prepared once, and nobody waits for an answer he gave up."""
+"""The service's own connections prepare statements once, and never wait for an abandoned answer."""
 
 import asyncio
 import time

@@ -13,6 +13,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import Ack, Lane, Mark
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.model.outcome import Outcome
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import (
     DEFAULT,
@@ -65,7 +66,7 @@ def test_a_closed_session_can_neither_claim_nor_acknowledge_nor_come_back(db: Da
         open_session(holder.conn, holder.session)  # as a late repeat of the first statement would
     assert stored(db, held.id)["status"] == "running"
     assert sweep(holder.conn) == {held.id: ("released" if closed_as == "ended" else "crashed", "queued")}
-    # What it says after its jobs went elsewhere is too late too.
+    # Its reports are also too late after its jobs went to other workers.
     assert settle(holder.conn, holder.session, [held], "failed") == {}
     assert stored(db, held.id)["attempts"] == 0
 
@@ -105,7 +106,7 @@ def test_of_a_renewal_and_a_reaping_exactly_one_wins(db: Database) -> None:
 
 
 def test_a_moved_session_carries_what_it_names_and_leaves_the_rest_to_the_sweep(db: Database) -> None:
-    """The answer to a claim was lost: what the worker does not know of goes back untouched."""
+    """The answer to a claim was lost. Jobs that the worker does not know of are queued again unchanged."""
     enqueue(db.connect(), 3)
     holder = Holder(db)
     known = holder.claim(2).jobs
@@ -113,7 +114,7 @@ def test_a_moved_session_carries_what_it_names_and_leaves_the_rest_to_the_sweep(
     new = new_session_id()
     stale = known[1]._replace(token=known[1].token + 1)
     assert move_session(holder.conn, holder.session, new, [known[0], stale]) == {known[0].id}
-    # Its own answer was lost as well: the same again says the same.
+    # The answer to the move was lost too. A repeat gives the same answer.
     assert move_session(holder.conn, holder.session, new, [known[0], stale]) == {known[0].id}
     assert sweep(holder.conn) == {known[1].id: ("released", "queued"), lost.id: ("released", "queued")}
     assert work(holder.conn, new, 0, acks=[known[0]]).acked == 1
@@ -209,7 +210,7 @@ def test_a_sweep_that_began_before_a_session_opened_does_not_take_its_lease(db: 
     db.execute("delete from supervisor.session")
     gate = db.connect()
     gate.execute("select pg_advisory_lock(1)")
-    # Whoever looks at the sessions waits for the gate first.
+    # Every reader of the sessions waits for the test's lock first.
     db.execute("alter table supervisor.session rename to session_rows")
     db.execute(
         "create function pause() returns setof supervisor.session_rows language plpgsql as"
@@ -236,7 +237,7 @@ def test_a_sweep_that_began_before_a_session_opened_does_not_take_its_lease(db: 
 
 @pytest.mark.pg("15", "16", "18")
 def test_sweeps_racing_claims_of_fresh_sessions_never_take_a_live_lease(db: Database) -> None:
-    """The same by force: 300 short-lived sessions claim and release while two sweeps run without pause."""
+    """The same race under load: short-lived sessions claim and release while two sweeps run without pause."""
     enqueue(db.connect(), 3)
     stop = threading.Event()
     swept: list[int] = []
@@ -276,7 +277,7 @@ def _wait_behind(db: Database, blocker_sql: str, params: list[object]) -> psycop
 
 @pytest.mark.parametrize("how", ["acks", "settlements", "a move"])
 async def test_a_cancel_and_the_end_of_the_same_runs_cannot_deadlock(db: Database, how: str) -> None:
-    """Everything takes its rows in the order of ids. Acks came in the order of completion once."""
+    """Every statement locks rows in the order of ids, even if acks arrive in another order."""
     enqueue(db.connect(), 2)
     holder = Holder(db)
     first, second = holder.claim(2).jobs
@@ -372,8 +373,8 @@ def stand_still(db: Database, seconds: float) -> None:
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("first", ["a renewal", "a reaper", "a reaper of the published release"])
 def test_a_lease_that_passed_while_nobody_looked_is_given_again_whoever_looks_first(db: Database, first: str) -> None:
-    """A suspended machine with several supervisors on it, or a suspended database: its clock says that all leases have
-    passed, and the first that looks would take the jobs of those that live."""
+    """After the supervisors' machine or the database was suspended, all leases have expired by the clock.
+    The first supervisor that checks them must not take the jobs of living workers."""
     one, other = Holder(db, lease_s=30), Holder(db, lease_s=30)
     for _ in range(3):
         assert renew(one.conn, [one.session, other.session], 30) == {one.session, other.session}
@@ -390,7 +391,7 @@ def test_a_lease_that_passed_while_nobody_looked_is_given_again_whoever_looks_fi
 
 
 def test_a_dead_workers_lease_ends_though_looks_are_rare(db: Database) -> None:
-    """The others have far longer leases, and look less often than this one passes: it is given again once."""
+    """The others have far longer leases, so they check less often than this one expires. It is extended once."""
     dead = Holder(db, lease_s=3)
     reap(dead.conn)
     stand_still(db, 5)
@@ -443,7 +444,7 @@ def due(db: Database) -> None:
 
 @pytest.mark.pg("15", "16", "18")
 def test_lost_machines_bury_no_job_unless_it_ran_alone_on_one(db: Database) -> None:
-    """Three lost machines buried whatever happened to run on them."""
+    """Three lost machines must not bury the jobs that happened to run on them."""
     innocent, killer = enqueue(db.connect(), 2, max_crashes=3)
     for crashes in (1, 2):
         holder = Holder(db)
@@ -466,7 +467,7 @@ def test_lost_machines_bury_no_job_unless_it_ran_alone_on_one(db: Database) -> N
 
 @pytest.mark.pg("15", "16", "18")
 def test_a_lost_machine_charges_no_job_that_had_to_wait_for_a_slot(db: Database) -> None:
-    """Nineteen of twenty jobs that were charged had never started."""
+    """A job that was claimed but never started is not charged."""
     first, second = enqueue(db.connect(), 3, queue="a"), enqueue(db.connect(), 3, queue="b")
     holder = Holder(db)
     lanes = [Lane("a", 0), Lane("b", 0)]
@@ -487,8 +488,9 @@ def test_a_lost_machine_charges_no_job_that_had_to_wait_for_a_slot(db: Database)
 
 
 @pytest.mark.parametrize("event", ["crashed", "suspect", "lost", "lost while it waited", "released", "interrupted"])
+@cases_share_db
 def test_a_job_that_allows_no_crash_never_starts_again_after_one(db: Database, event: str) -> None:
-    """Not even where several ran in the worker that died, and nobody knows which one killed it."""
+    """This also holds if several jobs ran in the dead worker, and any of them may have killed it."""
     [job] = enqueue(db.connect(), max_crashes=0)
     holder = Holder(db)
     [held] = holder.claim(1, slots=0 if event == "lost while it waited" else 1).jobs

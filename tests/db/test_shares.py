@@ -84,7 +84,7 @@ def test_under_full_backlog_queues_are_claimed_from_in_the_shares_of_their_weigh
 
 
 def test_an_empty_queue_of_great_weight_costs_nothing(db: Database) -> None:
-    """The others' shares are what they are without it; its look reads a few pages, however many jobs it once had."""
+    """It does not change the others' shares. Checking it reads a few pages, however many jobs it has had."""
     worker = Worker(db, "empty*1000,default*2,bulk")
     worker.publish(Lane("empty", 0))
     fill(db, "empty", 2000)

@@ -75,7 +75,7 @@ def test_what_still_waits_when_its_time_is_over_is_cancelled_wherever_it_waits(d
     assert (row["reason"], row["attempts"], row["errors"][-1]["event"]) == ("expired", 0, "expired")
     assert row["last_error"].startswith("expired: it had to start by 20")
     assert enqueue(conn, "k", unique_key="u").created
-    # Somebody wants it to run after all: then it has all the time it needs.
+    # An operator wants it to run after all, so it has no deadline any more.
     db.rows("select supervisor.retry_job(%s)", [[paused]])
     assert db.value("select start_by from supervisor.job where id = %s", [paused]) is None
 

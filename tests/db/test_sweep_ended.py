@@ -1,10 +1,11 @@
-"""What a supervisor that stops gives back: jobs of its own ended sessions, at a price that no backlog raises."""
+"""A stopping supervisor releases the jobs of its ended sessions. A backlog does not raise the cost."""
 
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.parent import SweptSessions, sweep_ended
 from supervisor.db.queries.worker import Lane, Mark
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
+from tests.support.sizes import FULL
 
 LANES = [(Lane("default", 0), Mark())]
 PARENT = 1  # of every Holder
@@ -61,7 +62,7 @@ async def test_its_cost_does_not_grow_with_the_backlog(db: Database) -> None:
     """It reads on only until enough unclaimed jobs have followed each other."""
     read = "select idx_tup_fetch::int from pg_stat_user_tables where relid = 'supervisor.job'::regclass"
     ended = Holder(db)
-    fill(db, 1, 200_000)
+    fill(db, 1, 200_000 if FULL else 40_000)
     assert len(ended.claim(400).ids) == 400
     close_session(ended.conn, ended.session)
     db.execute("select pg_stat_force_next_flush()")

@@ -1,4 +1,4 @@
-"""The tender, tick by tick: what it brings back, when, and what it must never do to what is in order."""
+"""The tender, tick by tick: which jobs it recovers and when, and that it leaves all others alone."""
 
 import asyncio
 import time
@@ -43,7 +43,7 @@ def set_mark(db: Database, age: str) -> None:
 
 
 def insert_at(db: Database, age: str, count: int = 1, queue: str = "default") -> list[int]:
-    """Rows that appear at a place of so long ago, told to nobody."""
+    """Add jobs with a run_at in the past, without a notification."""
     rows = db.rows(
         "with new as (insert into supervisor.job (kind, queue, run_at)"
         " select 'k', %s, clock_timestamp() - %s::interval from generate_series(1, %s) returning id)"
@@ -68,7 +68,7 @@ async def until(sweeper: Sweeper, fact: Callable[[TickReport], bool], deadline_s
 
 @pytest.mark.pg("15", "16", "18")
 async def test_a_job_below_the_published_mark_comes_back_to_the_front(db: Database) -> None:
-    """Within the period of a full sweep, however old its place is: right behind the lowest job in sight."""
+    """However old the job is, the next full sweep moves it right behind the lowest visible job."""
     set_mark(db, "10 min")
     in_sight = insert_at(db, "5 min")
     async with tending(db) as sweeper:
@@ -130,7 +130,7 @@ async def test_jobs_of_an_ended_session_go_back_uncharged(db: Database) -> None:
 
 
 async def test_a_crowd_behind_a_mark_moves_the_mark(db: Database) -> None:
-    """Moving each job to the front once took longer than running them: 274,000 jobs of an import under a pause."""
+    """Moving each job of a large import to the front would take longer than running them."""
     hidden = {queue: insert_at(db, "1 day", 1500, queue) for queue in ("a", "b")}
     [front] = enqueue(db.connect(), queue="a")
     for queue in ("a", "b"):
@@ -154,7 +154,7 @@ async def test_a_crowd_behind_a_mark_moves_the_mark(db: Database) -> None:
 
 
 async def test_a_clock_that_was_set_back_sends_no_job_into_the_future(db: Database) -> None:
-    """B33: a mark published before lies an hour ahead. Jobs were moved up to it once, to wait for an hour."""
+    """B33: an earlier mark now lies an hour ahead. Jobs that were moved up to it would wait for an hour."""
     set_mark(db, "-1 hour")
     due = insert_at(db, "30 s", 3)
     [later] = enqueue(db.connect(), delay="30 min")
@@ -179,7 +179,7 @@ async def test_a_published_mark_never_passes_a_queued_job(db: Database, monkeypa
         [held] = holder.claim(1).jobs
         await sweeper.tick()
         assert marks(db)[LANE][1] > first
-        holder.settle(held, "released")  # it goes back to the mark, since that has passed its place
+        holder.settle(held, "released")  # the mark has passed it, so it moves to the mark
     assert sorted(Holder(db).claim(5, marks={LANE: Mark(_text(db), 0)}).ids) == sorted([first, first + 1])
 
 
@@ -196,7 +196,7 @@ async def test_only_one_of_many_tends_and_the_others_learn_the_lanes(db: Databas
 
 
 async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Database) -> None:
-    """Else nobody would sweep or reap for as long as it is frozen, since its connection lives on."""
+    """Its connection stays open, so otherwise no supervisor would sweep or reap while it is frozen."""
     frozen = await db.aconnect(autocommit=False)
     assert await parent_sql.try_tend(frozen, db.schema, idle_s=0.3)
     async with tending(db) as sweeper:

@@ -1,5 +1,5 @@
-"""Spans of enqueueing, with the real SDK: one per call, its context in the headers of each job, nothing in it
-that is nobody's business, and no cost where nothing is traced."""
+"""Spans of enqueueing, with the real SDK. Each call has one span, whose context is in the headers of each job.
+Spans hold no private data, and cost nothing if tracing is off."""
 
 import subprocess
 import sys
@@ -156,7 +156,7 @@ def test_a_job_that_is_there_already_is_told(db: Database, spans: Spans) -> None
 
 
 def test_a_span_that_is_not_sampled_still_says_so(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else whoever runs the job would sample anew, and show a trace with half its spans."""
+    """Otherwise the worker would sample again, and the trace would lack half its spans."""
     from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", TracerProvider(sampler=ALWAYS_OFF))
@@ -193,8 +193,7 @@ def test_a_producer_that_does_not_trace_does_not_import_opentelemetry() -> None:
 
 
 def test_what_is_not_traced_costs_next_to_nothing(spans: Spans, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Beside the cheapest thing an enqueue does before its round trip: making the checked job. Best of many, each
-    measured in the same run."""
+    """Compares with the cheapest step of an enqueue, which is validating the job. Each time is the best of many."""
     jobs = [NewJob("mail", {"to": "x"})]
 
     def untraced() -> None:

@@ -20,6 +20,7 @@ from hypothesis.stateful import (
 )
 
 from supervisor.testing.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import (
     DEFAULT,
@@ -124,6 +125,7 @@ def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: J
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize(("status", "event"), MOVES, ids=[f"{status}-{event}" for status, event in MOVES])
+@cases_share_db
 def test_the_database_makes_the_move_that_the_table_says(db: Database, status: Status, event: JobEvent) -> None:
     job_id, holder, held = make(db, status, event)
     _, attempts, crashes = facts(db, job_id)
@@ -142,7 +144,7 @@ def test_the_database_makes_the_move_that_the_table_says(db: Database, status: S
     )[0]
     if move.to is Status.QUEUED:
         assert suspect(db, job_id) is (was_suspect if move.suspect is None else move.suspect)
-        # What the release before reads.
+        # The previous release reads this column.
         assert db.value("select suspect = (priority > 500) from supervisor.job where id = %s", [job_id])
         assert db.value("select lease is null and started_at is null from supervisor.job where id = %s", [job_id])
         if move.later:
@@ -158,6 +160,7 @@ def test_the_table_knows_every_event_that_a_run_may_report() -> None:
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
+@cases_share_db
 def test_a_run_that_was_cancelled_never_goes_back_to_the_queue(db: Database, event: JobEvent) -> None:
     """An operator's cancel holds whatever the run reports; a run that succeeded is done."""
     job_id, holder, held = make(db, Status.RUNNING, event)
@@ -182,6 +185,7 @@ def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Datab
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
+@cases_share_db
 def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: JobEvent) -> None:
     """A result counts once: neither an earlier run of the job nor another worker may write it (B14)."""
     job_id, holder, held = make(db, Status.RUNNING, event)
@@ -196,7 +200,7 @@ def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: J
         assert move_session(holder.conn, Holder(db).session, new_session_id(), [held]) == set()
         assert stored(db, job_id) == before
     assert set(holder.settle(held, event.value)) == {job_id}
-    assert holder.settle(held, event.value) == {}  # said twice, counted once
+    assert holder.settle(held, event.value) == {}  # sent twice, counted once
 
 
 def test_a_retry_of_many_puts_all_of_them_back_or_none(db: Database) -> None:
@@ -239,7 +243,7 @@ class Model:
         move = apply(self.status, event)
         to = move.to
         if self.cancel and to in (Status.QUEUED, Status.DEAD) and self.status is Status.RUNNING:
-            to = Status.CANCELLED  # the operator's word stands; the run's own counts are kept
+            to = Status.CANCELLED  # the cancel wins; the run's own counts are kept
         mark = self.suspect if move.suspect is None else move.suspect
         return replace(
             self,
@@ -260,20 +264,18 @@ class Life(RuleBasedStateMachine):
     """Jobs, workers, an operator and the sweep, in any order."""
 
     db: Database
+    conn: Conn
+    workers: list[Holder]
 
     @initialize()
     def begin(self) -> None:
-        self.db.execute("truncate supervisor.job, supervisor.session, supervisor.dead_letter, supervisor.history")
-        self.conn = self.db.connect()
+        for table in ("job", "session", "dead_letter", "history"):
+            self.db.execute(f"delete from supervisor.{table}")
         ids = enqueue(self.conn, JOBS, max_attempts=3, max_crashes=2)
         self.jobs = {job_id: Model() for job_id in ids}
         self.held: dict[int, Held] = {}
-        self.workers = [Holder(self.db) for _ in range(WORKERS)]
-
-    def teardown(self) -> None:
-        for conn in (getattr(self, "conn", None), *(worker.conn for worker in getattr(self, "workers", []))):
-            if conn is not None:
-                conn.close()
+        for worker in self.workers:
+            worker.restart()
 
     def _due(self) -> None:
         """Time passes: every queued job is due."""
@@ -396,8 +398,7 @@ class Life(RuleBasedStateMachine):
         for job in lost:
             self.jobs[job] = self.jobs[job].after(JobEvent.RELEASED if way == "ended" else JobEvent.REAPED)
             assert swept[job][1] == self.jobs[job].status.value
-        holder.conn.close()
-        self.workers[worker] = Holder(self.db)
+        holder.restart()
 
     @rule(worker=st.integers(0, WORKERS - 1))
     def move(self, worker: int) -> None:
@@ -429,7 +430,7 @@ class Life(RuleBasedStateMachine):
 
 def test_random_lives_end_where_the_table_says(db: Database) -> None:
     """Any sequence of claims, reports, repeats, zombies, cancels, retries and lost workers (B14, B15)."""
-    Life.db = db
+    Life.db, Life.conn, Life.workers = db, db.connect(), [Holder(db) for _ in range(WORKERS)]
     run_state_machine_as_test(
         Life,
         settings=settings(

@@ -1,4 +1,4 @@
-"""Two-phase commit: a job or an event can be added in a transaction that is prepared, whoever waits to be told."""
+"""Two-phase commit: a prepared transaction can add a job or an event, even while listeners wait."""
 
 import psycopg
 import pytest
@@ -8,7 +8,7 @@ from tests.support.database import Database
 
 
 def somebody_waits(db: Database) -> None:
-    """An idle supervisor and an idle relay want to be told."""
+    """An idle supervisor and an idle relay wait for notifications."""
     db.execute("insert into supervisor.waiting (parent) values (1)")
     db.execute(
         "insert into supervisor.relay (id, name, host, pid, version, broker, state, waiting, expires_at)"

@@ -1,4 +1,4 @@
-"""Vacuums on the supervisor's own account: what is due, what they bring, and when the table is left alone."""
+"""Vacuums that the supervisor starts: when they are due, what they remove, and when the table is left alone."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ from tests.support.warm import PATIENCE
 
 DEAD = 2_000
 SOON = {PATIENCE: json.dumps({"supervisor.parent.maintenance.vacuum.LOOK_S": LOOK_S if FULL else 1.0})}
-SEEN_S = 15.0  # a session tells what it has done when it is idle for a while, or ends
+SEEN_S = 15.0  # a session reports its statistics when it is idle for a while, or ends
 
 
 def link(address: str, name: str) -> Link:
@@ -80,7 +80,7 @@ async def test_dead_rows_go_and_the_connection_with_them(db: Database) -> None:
 
 
 async def test_few_dead_rows_among_many_are_left(db: Database) -> None:
-    """Of a long backlog a tenth may be dead besides: its whole index is read for them."""
+    """A long backlog allows a tenth more dead rows, because each vacuum reads its whole index."""
     kill_rows(db, count=DEAD, live=12 * DEAD)
     async with await db.aconnect() as conn:
         assert await parent_sql.worn_tables(conn, db.schema, dead_rows=DEAD, share=0.1) == []

@@ -3,25 +3,33 @@
 from typing import Any
 
 from tests.support.database import Database
+from tests.support.sizes import FULL
 
 SESSION = "pg-supervisor rebuild"
+INDEXES = ("job_lane", "job_pkey", "job_unique")
+USUAL_FILLFACTOR = 90
+FILLFACTOR = USUAL_FILLFACTOR if FULL else 10
 
 
 def bloat(db: Database, count: int = 60_000, *, queue: str = "later") -> None:
-    """Leave indexes of the table job of which more than half is unneeded: job_lane, job_pkey and job_unique, each of
-    more than a megabyte."""
+    """Leave INDEXES nearly empty, and as large as for *count* jobs. By default each has more than a megabyte."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
+    # Ascending keys fill each page only up to the fillfactor, so few rows make a large index.
+    for index in INDEXES:
+        db.execute(f"alter index supervisor.{index} set (fillfactor = {FILLFACTOR})")
     db.execute(
         "insert into supervisor.job (kind, queue, run_at, unique_key)"
-        " select 't.noop', %s, now() + interval '1 day', md5(i::text) from generate_series(1, %s) i",
-        [queue, count],
+        " select 't.noop', %s, now() + interval '1 day', lpad(i::text, 32, '0') from generate_series(1, %s) i",
+        [queue, count * FILLFACTOR // USUAL_FILLFACTOR],
     )
+    for index in INDEXES:
+        db.execute(f"alter index supervisor.{index} reset (fillfactor)")
     db.execute("delete from supervisor.job where queue = %s and id %% 50 <> 0", [queue])
     vacuum(db)
 
 
 def vacuum(db: Database) -> None:
-    """Vacuum the table of jobs until no deleted row is left in it: another test's snapshot is no obstacle, ours are."""
+    """Vacuum the deleted jobs away. Only snapshots in this test's database can prevent that."""
     db.execute("select pg_stat_force_next_flush()")
     db.execute("vacuum (analyze, index_cleanup on) supervisor.job")
     db.wait_for("select n_dead_tup < 1000 from pg_stat_all_tables where relid = 'supervisor.job'::regclass", True)

@@ -1,7 +1,7 @@
 """A worker's exchange, executor and session on a real database, in the test's own process and on its own loop.
 
-For what is decided between two steps of a worker, where a test has to stand in between: `runs` has what the executor
-holds, `board` what a parent would see. Whole processes are in service.py.
+Tests use it to intervene between two steps of a worker. `runs` has the executor's runs, and `board` shows what a
+parent would see. Whole processes are in service.py.
 """
 
 import asyncio

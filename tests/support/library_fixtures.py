@@ -1,6 +1,6 @@
 """Connections of real libraries: `django_conn`, `engine` (SQLAlchemy on psycopg), `open_async` for the others.
 
-`shop` is the database they are of, with a table for what a caller's transaction does besides.
+They connect to the database `shop`, which has a table for the caller's own rows.
 """
 
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from tests.support.libraries import DJANGO_NAMES, Async, address, url
 
 @pytest.fixture
 def shop(db: Database) -> Database:
-    db.execute("create table business (id int primary key)")
+    db.execute("create table if not exists business (id int primary key)")
     return db
 
 

@@ -1,4 +1,4 @@
-"""A language model that does not think: an API for chat completions on the loopback, which says what a test gave it."""
+"""A scripted language model: an API for chat completions on the loopback, which returns a test's messages."""
 
 import json
 from collections import Counter
@@ -10,7 +10,7 @@ from tests.support.receiver import Receiver, status
 
 
 class Model(Receiver):
-    """Says *messages*: the first one at the beginning of each conversation, and so on.
+    """Answers each conversation with *messages*, in order.
 
     Attributes:
         calls: How often each message was asked for, by its number in the conversation, from 0.
@@ -68,7 +68,7 @@ def says(text: str) -> dict[str, Any]:
 
 
 def wants(*tools: tuple[str, object]) -> dict[str, Any]:
-    """A message that wants tools, each by its name and arguments. Arguments that are a text are sent as they are."""
+    """A message that calls tools, given by name and arguments. Arguments of type str are sent unchanged."""
     calls = [
         {
             "id": f"call_{number}",

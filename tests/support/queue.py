@@ -75,7 +75,7 @@ class Claim:
         return [job.id for job in self.jobs]
 
     def answer(self, lanes: Sequence[Lane]) -> WorkAnswer:
-        """The same as a worker has it, which asked for *lanes*."""
+        """Convert to the answer of a worker that asked for *lanes*."""
         jobs = [
             ClaimedJob(
                 job.id, job.token, job.kind, job.queue, job.priority, job.payload, job.headers, job.attempt, 20, 0,
@@ -107,7 +107,7 @@ def work(
     backlog: UnfinishedLane | None = None,
     schema: str = "supervisor",
 ) -> Claim:
-    """Send work() as a worker does; *hands*: for queues with a limit, else for all."""
+    """Send work() as a worker does. *hands* caps the jobs from queues with a limit; its default is *limit*."""
     acks = sorted(acks, key=lambda job: job.id)
     from_marks = [(marks or {}).get(lane, Mark()) for lane in lanes]
     rows = conn.execute(
@@ -235,7 +235,7 @@ def renew(conn: Conn, sessions: Sequence[int], lease_s: float = 3600.0) -> set[i
 
 
 def expire(db: Database, *sessions: int) -> None:
-    """As if nobody had renewed these sessions for an hour, in which supervisors looked at the leases."""
+    """Make these sessions an hour overdue, as if supervisors had checked the leases all that time."""
     db.execute("update supervisor.look set looked_at = clock_timestamp()")
     db.execute(
         "update supervisor.session set expires_at = clock_timestamp() - interval '1 hour' where id = any(%s)",
@@ -285,6 +285,10 @@ class Holder:
 
     def __post_init__(self) -> None:
         self.conn = self.db.connect()
+        self.restart()
+
+    def restart(self) -> None:
+        """Go on under a new session, on the same connection."""
         self.session = new_session_id()
         open_session(self.conn, self.session, self.lease_s)
 

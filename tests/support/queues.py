@@ -18,12 +18,12 @@ def limit(db: Database, most: int, queue: str = "q") -> None:
 
 
 def count(db: Database) -> list[bool]:
-    """Count what is to be counted; for each queue whether it was still to be."""
+    """Count the running jobs of each uncounted queue with a limit. Return the result of `counted` for each."""
     return [counted(db, one) for one in settings(db) if one.max_running and not one.counted]
 
 
 def counted(db: Database, queue: QueueSettings) -> bool:
-    """Count what runs of *queue*, for the limit that it had then; whether that was still to be done."""
+    """Count the running jobs of *queue* for its limit. Return whether the count was still needed."""
     counting = queues_sql.Counting(queue)
     with db.connect() as conn:
         while (done := counting.step(conn, db.schema)) is None:

@@ -1,4 +1,4 @@
-"""Logins with the rights of one of the queue's roles, for tests that do as such a login what it may and may not.
+"""Logins with the rights of the queue's roles, for tests of what each role may do.
 
     Roles (per test: prefix of its own) --login("worker")--> a URL
 
@@ -45,7 +45,7 @@ class Roles:
             self.db.server.execute(f"alter role {ROLE} nocreaterole")
 
     def login(self, *purposes: str) -> str:
-        """The address of a new login that is a member of these purposes' roles; of none: of no role at all."""
+        """The address of a new login that is a member of the roles of *purposes*, and of no others."""
         name = f"{self.prefix}_login{len(self._logins) + 1}"
         self._logins.append(name)
         for statement in (
@@ -72,10 +72,8 @@ class Roles:
     def drop(self) -> None:
         """Drop them all; the database is gone by then, or loses their rights now."""
         gone = [*self._logins, *names(self.prefix).values()]
-        for dbname in (self.db.name, "postgres"):
-            for name in gone:
-                found = self.db.server.execute(f"select 1 from pg_roles where rolname = '{name}'")
-                if found:
-                    self.db.server.execute(f'drop owned by "{name}"', dbname)
-        for name in gone:
-            self.db.server.execute(f'drop role if exists "{name}"')
+        existing = {row[0] for row in self.db.server.execute("select rolname from pg_roles")}
+        if listed := ", ".join(f'"{name}"' for name in gone if name in existing):
+            for dbname in (self.db.name, "postgres"):
+                self.db.server.execute(f"drop owned by {listed}", dbname)
+            self.db.server.execute(f"drop role {listed}")
