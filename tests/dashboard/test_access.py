@@ -19,6 +19,7 @@ from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.service import ROOT, Service
+from tests.support.waiting import wait_until
 
 Start = Callable[..., Dashboard]
 TOKEN = "0123456789abcdef-token"
@@ -93,7 +94,7 @@ def test_nothing_is_shown_without_the_token(db: Database, dashboard: Start) -> N
         assert page.get("/jobs.json", headers=sent).status_code == 401, word
     assert page.get("/jobs.json", headers={"authorization": f"Bearer {TOKEN}"}).status_code == 200
     assert page.get("/static/style.css").status_code == 200
-    assert "dashboard.refused" in page.log()
+    wait_until(lambda: "dashboard.refused" in page.log(), 10, "the refusal is logged")
     assert TOKEN not in page.log()
 
 

@@ -18,7 +18,7 @@ from supervisor.dashboard import dashboard_app
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
 from supervisor.settings import Settings
-from tests.support import proc
+from tests.support import proc, warm
 from tests.support.browser import Browser
 from tests.support.database import Database
 from tests.support.jobs import enqueue
@@ -145,10 +145,9 @@ def shop(db: Database, mount: str, **env: str) -> Iterator[httpx.Client]:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     base = {key: value for key, value in Service(db).env.items() if key != "SUPERVISOR_HEALTH_PORT"}
-    process = subprocess.Popen(
-        [sys.executable, "-m", "uvicorn", "tests.support.mounted:app", "--port", str(port), "--log-level", "warning"],
-        cwd=ROOT, env={**base, "MOUNT": mount, **env},
-    )  # fmt: skip
+    process = warm.Popen(
+        [sys.executable, "-m", "tests.support.mounted", str(port)], cwd=ROOT, env={**base, "MOUNT": mount, **env}
+    )
     try:
         with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=20) as client:
 
@@ -169,15 +168,16 @@ def test_mounted_under_a_path_every_link_stays_below_it(db: Database, browser: B
     [job_id] = enqueue(db, "t.noop", delay=3600)
     with shop(db, "/admin/jobs-of-ours", GUARDED="1") as client:
         root = "/admin/jobs-of-ours"
+        targets: set[str] = set()
         for path in ("/", "/jobs", "/queues", "/health", f"/jobs/{job_id}", "/nothing"):
             text = client.get(root + path).text
             links = re.findall(r'(?:href|src|action)="([^"]*)"', text)
             assert len(links) > 8
             for link in links:
                 assert link.startswith((root + "/", "#main")), f"{link} on {path}"
-            for link in links:
-                if not link.startswith("#") and "/order" not in link:
-                    assert client.get(link, follow_redirects=True).status_code == 200, link
+            targets.update(link for link in links if not link.startswith("#") and "/order" not in link)
+        for link in sorted(targets):
+            assert client.get(link, follow_redirects=True).status_code == 200, link
         browser.open(f"{str(client.base_url).rstrip('/')}{root}/jobs/{job_id}")
         browser.one("#orders button[value=cancel]").click()
         browser.wait_text("1 job cancelled.")

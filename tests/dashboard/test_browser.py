@@ -193,7 +193,7 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
 
     browser.open(f"{page.address}/queues")
     browser.one("button[value=resume]").click()
-    browser.wait_text("gives jobs again", ".notice.good")
+    browser.wait_text("The queue is resumed", ".notice.good")
     browser.one("summary").click()
     browser.one("input[name=max_running]").send_keys("2", Keys.ENTER)
     browser.wait_text("The limit is set", ".notice.good")

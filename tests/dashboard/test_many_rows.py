@@ -57,11 +57,8 @@ def test_every_page_is_there_within_a_second_five_at_a_time(
     paths += [f"/jobs?status={status}" for status in (*ALL, "scheduled")]
     paths += [f"/jobs?{words}" for words in filters]
     paths += [f"/jobs/{ids[name]}" for name in ("queued", "running", "dead", "done")] + ["/jobs/999999999"]
-    for path in (
-        "/",
-        "/jobs",
-        "/charts?range=15m",
-    ):  # starting, connecting, and reading templates are not a page's cost
+    # Connecting and reading templates are not part of a page's cost.
+    for path in ("/", "/jobs", "/charts?range=15m"):
         page.get(path)
 
     def ask(path: str) -> tuple[float, str, int]:
@@ -301,7 +298,7 @@ class ClaimsBeside:
     def _go_on(self) -> None:
         while not self._over.is_set():
             self._took.append(self._once())
-            self._over.wait(0.005)
+            self._over.wait(0.005 if FULL else 0.1)
 
 
 def _summary(took: list[float]) -> tuple[int, float, float]:

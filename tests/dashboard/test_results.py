@@ -66,7 +66,7 @@ def test_cancel_by_force_ends_a_handler_that_does_not_stop(
     page = dashboard()
     browser.open(f"{page.address}/jobs/{deaf}")
     browser.one("button[value=force]").click()
-    browser.wait_text("told to stop within 5 s", ".notice.good")
+    browser.wait_text("asked to stop within 5 s", ".notice.good")
     db.wait_for("select status from supervisor.jobs", "cancelled")
     row = job(db, deaf)
     assert (row["reason"], row["crashes"]) == ("operator", 0)

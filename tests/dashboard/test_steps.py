@@ -79,14 +79,19 @@ def test_what_a_job_waits_for_is_linked(
 def test_a_job_of_many_or_huge_steps_has_a_small_page(db: Database, dashboard: Start, browser: Browser) -> None:
     many, huge = bury(db, 2)
     step = "insert into supervisor.step (job_id, name, number, place, kind, state, value, last_error, ended_at) "
+    # Copies of stored values are not compressed again.
     db.execute(
-        step + "select %s, 'one', n, n, 'step', case n when 3 then 'begun' else 'done' end, to_json(repeat('v', 5000)),"
-        " null, case when n <> 3 then now() end from generate_series(1, 5000) n",
+        "create table big as select to_json(repeat('v', 5000)) as long, to_json(repeat('v', 1000000)) as huge,"
+        " repeat(E'e\\n', 50000) as error"
+    )
+    db.execute(
+        step + "select %s, 'one', n, n, 'step', case n when 3 then 'begun' else 'done' end, long,"
+        " null, case when n <> 3 then now() end from big, generate_series(1, 5000) n",
         [many],
     )
     db.execute(
-        step + "select %s, repeat('n', 512), n, n, 'step', 'failed', to_json(repeat('v', 1000000)),"
-        " repeat(E'e\\n', 50000), now() from generate_series(1, 200) n",
+        step + "select %s, repeat('n', 512), n, n, 'step', 'failed', huge, error, now()"
+        " from big, generate_series(1, 200) n",
         [huge],
     )
     page = dashboard()

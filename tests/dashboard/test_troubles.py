@@ -12,6 +12,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.proxy import Proxy
 from tests.support.roles import Roles
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Dashboard]
@@ -136,6 +137,6 @@ def test_many_at_once_share_few_connections(db: Database, dashboard: Start) -> N
     enqueue(db, "t.noop", count=100, delay=3600)
     page = dashboard()
     with ThreadPoolExecutor(many) as pool:
-        codes = list(pool.map(lambda n: page.get(PATHS[n % len(PATHS)]).status_code, range(many * 5)))
+        codes = list(pool.map(lambda n: page.get(PATHS[n % len(PATHS)]).status_code, range(many * (5 if FULL else 2))))
     assert set(codes) == {200}
     assert len(db.server_sessions("pg-supervisor dashboard")) <= 4

@@ -19,6 +19,14 @@ RELAY = "supervisor-relay"
 # Kinds that come with operators; Kubernetes itself has no schema for them.
 CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "ScaledObject", "TriggerAuthentication"}
 VERSIONS = ("1.30", "1.31", "1.32", "1.33", "1.34", "1.35", "1.37")
+# Without the caches, the tool parses all schemas again for each object, and all objects for each version.
+VALIDATE = """
+from functools import cache
+from kubernetes_validate import __main__, utils
+utils.schema_contents = cache(utils.schema_contents)
+utils.resources_from_file = cache(utils.resources_from_file)
+raise SystemExit(__main__.main())
+"""
 
 
 @pytest.fixture(params=[*VARIANTS, "chart"])
@@ -26,15 +34,24 @@ def manifests(request: pytest.FixtureRequest) -> list[Manifest]:
     return shipped.full_chart() if request.param == "chart" else kustomized(request.param)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_each_object_fits_the_schema_of_kubernetes(version: str, tmp_path: Path) -> None:
+def standard_objects() -> list[Manifest]:
     objects = shipped.distinct([shipped.full_chart(), *map(kustomized, VARIANTS)])
-    standard = [one for one in objects if one["kind"] not in CUSTOM]
-    page = tmp_path / "rendered.yaml"
-    page.write_text("\n---\n".join(map(json.dumps, standard)))
-    said = shipped.run(shipped.tool("kubernetes-validate"), "--strict", "-k", version, page)
+    return [one for one in objects if one["kind"] not in CUSTOM]
+
+
+@pytest.fixture(scope="module")
+def validated(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The output of one run of kubernetes-validate for all VERSIONS."""
+    page = tmp_path_factory.mktemp("manifests") / "rendered.yaml"
+    page.write_text("\n---\n".join(map(json.dumps, standard_objects())))
+    python = Path(shipped.tool("kubernetes-validate")).with_name("python")
+    return shipped.run(python, "-c", VALIDATE, "--strict", *(f"-k{version}" for version in VERSIONS), page)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_each_object_fits_the_schema_of_kubernetes(version: str, validated: str) -> None:
     # An unknown kind or API version is only a warning to the tool.
-    assert said.count(f"against version {version}") == len(standard), said
+    assert validated.count(f"against version {version}") == len(standard_objects()), validated
 
 
 def test_no_two_objects_have_one_name(manifests: list[Manifest]) -> None:

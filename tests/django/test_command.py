@@ -39,6 +39,7 @@ def test_the_service_runs_the_tasks_of_the_project(site: Any, db: Database, tmp_
         result.refresh()
         assert result.return_value == 42
 
+        wait_until(Schedule.objects.exists, 20, "the service has stored its schedule")
         entry = Schedule.objects.get()
         assert (entry.name, entry.cron) == ("tests.support.project.tasks.sync_stock", "0 3 * * *")
         added = str(run_schedule(connection, entry.name).id)

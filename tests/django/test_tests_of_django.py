@@ -64,14 +64,15 @@ def source() -> Path:
 @pytest.mark.timeout(400)
 def test_djangos_own_tests_of_backends(blank_db: Database, tmp_path: Path) -> None:
     (tmp_path / "tasks").mkdir()
+    wanted = {f"django-{RELEASE}/tests/tasks/{name}.py" for name in FILES}
     with tarfile.open(source()) as archive:
-        for name in FILES:
-            member = archive.extractfile(f"django-{RELEASE}/tests/tasks/{name}.py")
+        for entry in (one for one in archive if one.name in wanted):  # one pass: going back unpacks it again
+            member = archive.extractfile(entry)
             assert member is not None
             text = member.read().decode()
             for pattern, ours in REPLACED if IN_DJANGO else REPLACED + BEFORE_DJANGO_6:
                 text = re.sub(pattern, ours, text)
-            (tmp_path / "tasks" / f"{name}.py").write_text(text)
+            (tmp_path / "tasks" / Path(entry.name).name).write_text(text)
     (tmp_path / "settings.py").write_text(SETTINGS)
 
     done = subprocess.run(

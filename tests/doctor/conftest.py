@@ -6,6 +6,7 @@
 """
 
 import asyncio
+import functools
 import os
 import subprocess
 import sys
@@ -63,6 +64,7 @@ class Patient:
     def __init__(self, db: Database, address: str | None = None) -> None:
         self.db = db
         self.address = address or db.conninfo
+        self._settings = functools.cache(Settings.load)
 
     def ask(
         self,
@@ -74,7 +76,7 @@ class Patient:
         **settings: Any,
     ) -> Report:
         """Examine it, as the command does; *listen*: try notifications too."""
-        chosen = Settings.load(database_url=self.address, processes=settings.pop("processes", 2), **settings)
+        chosen = self._settings(database_url=self.address, processes=settings.pop("processes", 2), **settings)
 
         async def run() -> Report:
             async with asking(self.address, name="pg-supervisor doctor", patience_s=5, connect_timeout_s=5) as conn:

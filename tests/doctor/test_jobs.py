@@ -25,7 +25,7 @@ def test_jobs_are_due_and_nobody_runs_them(patient: Patient, service: Start) -> 
     patient.sees_nothing("presence", PROBLEM)  # it may be about to start
     finding = patient.finds("presence", PROBLEM, "no supervisor runs, and jobs are due in mail", limits=SOON)
     assert list(commands(finding.remedy)) == ["supervisor run"]
-    service(name="shop")
+    service(processes=1, name="shop")
     patient.db.wait_for("select count(*)::int from supervisor.history", 1)
     report = patient.ask(limits=SOON)
     assert matching(report, "presence", OK, "1 supervisors run: shop")
@@ -33,7 +33,7 @@ def test_jobs_are_due_and_nobody_runs_them(patient: Patient, service: Start) -> 
 
 
 def test_queues_that_these_settings_leave_to_others(patient: Patient, service: Start) -> None:
-    service(queues="mail", name="mail only")
+    service(processes=1, queues="mail", name="mail only")
     enqueue(patient.db.connect(), kind="t.noop", queue="bulk")
     patient.db.wait_for("select count(*)::int from supervisor.lane where queue = 'bulk'", 1)
     finding = patient.finds("presence", NOTE, "jobs are due in bulk", limits=SOON, queues="mail")
@@ -71,7 +71,7 @@ def test_jobs_and_leases_of_workers_that_are_gone(patient: Patient, service: Sta
     finding = patient.finds(check, level, words, limits=SOON)
     patient.sees_nothing(check, level, words)  # with the usual patience, a supervisor may be about to do it
     assert list(commands(finding.remedy)) == ["supervisor run"]
-    service(retry_base_s=0.01)
+    service(processes=1, retry_base_s=0.01)
     db.wait_for("select count(*)::int from supervisor.history where id = %s", 1, 90, [held.id])
     patient.sees_nothing(check, level, limits=SOON)
 
@@ -92,7 +92,7 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
     monkeypatch.setattr(sealing, "_keyring", ring)
     monkeypatch.setattr(sealing, "_is_read", True)
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
-    without = service(payload_keys=OTHER)
+    without = service(processes=1, payload_keys=OTHER)
     supervisor.enqueue(db.connect(), "t.noop")
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
     for kinds in (known, None):
@@ -100,7 +100,7 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
         assert "SUPERVISOR_PAYLOAD_KEYS" in finding.remedy
         patient.sees_nothing("kinds", WARNING, kinds=kinds)
     without.stop()
-    service(payload_keys=f"{OTHER},{KEY}")
+    service(processes=1, payload_keys=f"{OTHER},{KEY}")
     db.wait_for("select count(*)::int from supervisor.job", 0, 20)
     assert matching(patient.ask(kinds=known), "kinds", OK)
 
@@ -117,7 +117,7 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     patient.sees_nothing("kinds", WARNING, kinds=known | {"of tomorrow"})
     patient.sees_nothing("kinds", WARNING)  # the doctor was given no list of kinds
     enqueue(conn, kind="of another release")
-    service()
+    service(processes=1)
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
     finding = patient.finds("kinds", WARNING, "jobs of kind of another release were put back", kinds=known)
     assert "after 1 d such a job is dead" in finding.remedy

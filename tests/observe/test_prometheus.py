@@ -1,7 +1,7 @@
 """A real Prometheus scrapes a real service in trouble: every expression that is shipped finds something.
 
-An alert's expression is empty while all is well, so of these what is left of the comparison is asked for; a
-panel's expressions are asked as they are, with its variables filled in. Something means: a number, not NaN.
+An alert's expression is empty while all is well, so the test queries the left side of its comparison. A panel's
+expressions are queried with their variables filled in. Each query must return a number that is not NaN.
 """
 
 import asyncio
@@ -129,9 +129,14 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
             for target in one_panel["targets"]:
                 pending[filled_in(target["expr"])] = f"panel {one_panel['title']}"
         assert len(pending) > 60
+        scrapes: set[str] = set()
 
         def found_all() -> bool:
             assert trouble.is_alive(), trouble.failure
+            latest = {sample["value"][1] for sample in prometheus.query("timestamp(up)")}
+            if latest <= scrapes:  # only a new scrape brings new answers
+                return False
+            scrapes.update(latest)
             for expression in list(pending):
                 if any(not math.isnan(float(sample["value"][1])) for sample in prometheus.query(expression)):
                     del pending[expression]

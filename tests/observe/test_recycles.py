@@ -87,6 +87,8 @@ def test_counts_are_exact_and_files_few_after_many_recycles(
             time.sleep(rng.random() * 0.05)  # anywhere in its round: where exactly is the point of the test
             proc.kill(rng.choice(pids))
             kills += 1
+        else:
+            time.sleep(0.1)  # each round renders the metrics page
     db.wait_for("select count(*) from supervisor.job", 0, 120)
     true = db.value("select count(*)::int from supervisor.history")
     wait_until(lambda: one.metric("supervisor_jobs_total", outcome="done") >= true, 20, "all that is done is counted")

@@ -1,5 +1,6 @@
 """The shipped alert rules and dashboard: valid, tested one by one, and of metrics that exist."""
 
+import functools
 import json
 import re
 import subprocess
@@ -12,6 +13,7 @@ from supervisor.metrics.__main__ import document
 from supervisor.metrics.counters import Metrics
 from supervisor.metrics.gauges import FACTS
 from tests.support.prometheus import tool
+from tests.support.sizes import FULL
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy" / "prometheus" / "supervisor.rules.yml"
@@ -20,8 +22,14 @@ DASHBOARD = ROOT / "deploy" / "grafana" / "dashboards" / "supervisor.json"
 OF_THE_CLIENT = {"process_resident_memory_bytes", "process_cpu_seconds_total"}
 
 
+@functools.cache
+def read(path: Path) -> Any:
+    """A YAML file. All tests share the result, so do not change it."""
+    return yaml.load(path.read_text(), yaml.CSafeLoader)
+
+
 def alerts() -> list[dict[str, Any]]:
-    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+    return [rule for group in read(RULES)["groups"] for rule in group["rules"]]
 
 
 def panels() -> list[dict[str, Any]]:
@@ -62,12 +70,35 @@ def test_rules_and_configuration_are_valid() -> None:
     run(tool("promtool"), "check", "config", str(ROOT / "deploy" / "prometheus" / "prometheus.yml"))
 
 
-def test_each_alert_fires_when_it_should_and_is_silent_when_it_should_not() -> None:
-    assert "SUCCESS" in run(tool("promtool"), "test", "rules", str(TESTS))
+def split_cases(place: Path) -> list[Path]:
+    """Write each case of TESTS to its own file, with only the rules that it asserts on.
+
+    promtool evaluates all rules in every case, which takes ten times as long.
+    """
+    whole = read(TESTS)
+    assert [(TESTS.parent / name).resolve() for name in whole["rule_files"]] == [RULES.resolve()]
+    assert not any("ALERTS" in rule["expr"] for rule in alerts()), "a rule depends on another"
+    files = []
+    for number, case in enumerate(whole["tests"]):
+        names = {check["alertname"] for check in case["alert_rule_test"]}
+        groups = [
+            {**group, "rules": [rule for rule in group["rules"] if rule["alert"] in names]}
+            for group in read(RULES)["groups"]
+        ]
+        rules, test = place / f"{number}.rules.yml", place / f"{number}.test.yml"
+        rules.write_text(json.dumps({"groups": [group for group in groups if group["rules"]]}))
+        test.write_text(json.dumps({**whole, "rule_files": [rules.name], "tests": [case]}))
+        files.append(test)
+    return files
+
+
+def test_each_alert_fires_when_it_should_and_is_silent_when_it_should_not(tmp_path: Path) -> None:
+    files = [TESTS] if FULL else split_cases(tmp_path)
+    assert run(tool("promtool"), "test", "rules", *map(str, files)).count("SUCCESS") == len(files)
 
 
 def test_each_alert_is_tested_both_ways_and_says_what_to_do() -> None:
-    cases = [case for test in yaml.safe_load(TESTS.read_text())["tests"] for case in test["alert_rule_test"]]
+    cases = [case for test in read(TESTS)["tests"] for case in test["alert_rule_test"]]
     fired = {case["alertname"] for case in cases if case["exp_alerts"]}
     silent = {case["alertname"] for case in cases if not case["exp_alerts"]}
     names = [rule["alert"] for rule in alerts()]

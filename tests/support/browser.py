@@ -1,24 +1,29 @@
 """A real browser without a screen: Debian's Chromium, driven by its own driver.
 
-Always true: whatever a page may not do (run injected script, open a dialog, break its content-security policy) is
-found by `quiet`; screenshots go to SCREENSHOTS (by default build/screenshots), from where CI keeps them.
+Its headless shell has the same engine and loads a page at less than half the cost. The whole browser is used with
+TEST_FULL=1, and where the shell is not installed.
+
+`quiet` detects injected scripts, dialogs and violations of the content security policy. Screenshots go to SCREENSHOTS
+(by default build/screenshots), where CI collects them.
 """
 
 import base64
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
 from selenium import webdriver
-from selenium.common.exceptions import NoAlertPresentException, StaleElementReferenceException
+from selenium.common.exceptions import NoAlertPresentException, StaleElementReferenceException, WebDriverException
 from selenium.webdriver.chrome.service import Service as Driver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.remote.webelement import WebElement
 
 from tests.support.service import ROOT
+from tests.support.sizes import FULL
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
@@ -84,6 +89,8 @@ class Browser:
 
     def one(self, selector: str, deadline_s: float = 10.0) -> WebElement:
         """The first such element, when there is one."""
+        if found := self.all(selector):
+            return found[0]
         return wait_until(lambda: self.all(selector), deadline_s, f"{selector} on {self.driver.current_url}")[0]
 
     def text(self, selector: str = "body") -> str:
@@ -96,9 +103,20 @@ class Browser:
 
     def wait_text(self, wanted: str, selector: str = "body", deadline_s: float = 10.0) -> None:
         """Wait until *wanted* is shown."""
-        wait_until(
-            lambda: wanted in self.text(selector), deadline_s, f"{wanted!r} in {selector}: {self.text(selector)}"
-        )
+
+        def shown() -> bool:
+            # The driver's `text` is strict about visibility but costly, so polls ask the page first.
+            with suppress(WebDriverException):  # a navigation may interrupt the script
+                rough = self.script("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
+                if not all(word in rough for word in wanted.split()):
+                    return False
+            return wanted in self.text(selector)
+
+        try:
+            wait_until(shown, deadline_s, f"{wanted!r} in {selector}")
+        except pytest.fail.Exception as failure:
+            failure.add_note(f"It shows: {self.text(selector)}")
+            raise
 
     def script(self, text: str, *arguments: Any) -> Any:
         """Run a script of the test's own in the page."""
@@ -127,9 +145,10 @@ def _violation(message: str) -> bool:
 @contextmanager
 def started() -> Iterator[Browser]:
     """A browser; it is gone at the end."""
-    chromium, chromedriver = shutil.which("chromium"), shutil.which("chromedriver")
+    shell = None if FULL else shutil.which("chromium-headless-shell")
+    chromium, chromedriver = shell or shutil.which("chromium"), shutil.which("chromedriver")
     if chromium is None or chromedriver is None:
-        missing("Chromium is not installed: apt install chromium chromium-driver")
+        missing("Chromium is not installed: apt install chromium chromium-driver chromium-headless-shell")
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
     for argument in (
@@ -139,6 +158,7 @@ def started() -> Iterator[Browser]:
         "--disable-gpu",
         "--disable-background-networking",
         "--disable-component-update",
+        "--disable-features=RenderDocument,SpareRendererForSitePerProcess",  # they make each page load dearer
         "--no-first-run",
         "--lang=en-GB",
     ):

@@ -7,6 +7,7 @@ Settings are keywords, as for Service. Always true: when `close` returns the pro
 """
 
 import re
+import ssl
 import subprocess
 import sys
 import threading
@@ -22,6 +23,8 @@ from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 READY_DEADLINE_S: Final = 20.0
+# The dashboard speaks plain HTTP. By default, each client would load all root certificates.
+_NO_CERTIFICATES: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _TOKEN: Final = re.compile(r'name="form_token" value="([0-9a-f]{64})"')
 
 
@@ -48,7 +51,7 @@ class Dashboard:
         self._lines: list[str] = []
         self._process: subprocess.Popen[str] | None = None
         self.address = ""
-        self.client = httpx.Client(timeout=20)
+        self.client = httpx.Client(timeout=20, verify=_NO_CERTIFICATES)
 
     def start(self) -> Self:
         """Start it and wait until it serves."""

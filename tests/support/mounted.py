@@ -1,11 +1,13 @@
-"""An application with the dashboard mounted in it. Tests run it with uvicorn.
+"""An application with the dashboard mounted in it: `python -m tests.support.mounted PORT`.
 
 MOUNT    the path it is mounted at
 GUARDED  1: the application has checked who asks
 """
 
 import os
+import sys
 
+import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
@@ -24,3 +26,6 @@ app = Starlette(
         Mount(os.environ["MOUNT"], dashboard_app(guarded_elsewhere=os.environ.get("GUARDED") == "1")),
     ]
 )
+
+if __name__ == "__main__":
+    uvicorn.run(app, port=int(sys.argv[1]), log_level="warning")

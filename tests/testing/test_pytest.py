@@ -47,6 +47,7 @@ def test_the_fixtures_work_and_leave_nothing(where: str, tmp_path: Path, server:
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["supervisor.testing.pytest"]\n')
     (tmp_path / "test_app.py").write_text(TESTS)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PYTEST"))}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # the application has none of this project's plugins
     if where == "given":
         environment["SUPERVISOR_TEST_DATABASE_URL"] = server.conninfo()
     with subprocess.Popen(

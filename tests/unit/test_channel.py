@@ -34,6 +34,7 @@ from supervisor.wire.messages import (
     encode,
 )
 from supervisor.wire.outgoing import MAX_CONTROL, MAX_SET_BACK
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until, wait_until_async
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -104,13 +105,14 @@ def test_two_hundred_thousand_wakes_to_a_reader_that_does_not_read(run: Run) -> 
 
     async def main() -> None:
         ends = Ends(listen=False)
-        tracemalloc.start()
-        before, _ = tracemalloc.get_traced_memory()
+        traced = 200_000 if FULL else 40_000  # tracing makes a wake several times dearer
         for number in range(200_000):
+            if number == 200_000 - traced:
+                tracemalloc.start()
             assert ends.parent.send(Wake("default", (SetBack(f"q{number % 50}", 0, 1_000_000 - number),)))
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-        assert peak - before < 1_000_000
+        assert peak < 5 * traced, "less than a pointer for each wake"
         assert ends.parent.backlog
         # What must not wait goes first, and is not lost behind wakes.
         assert ends.parent.send(CancelJob(41, 7))

@@ -8,6 +8,7 @@ from supervisor.cli.app import app, run
 from supervisor.cli.mcp_answers import fitted
 from supervisor.cli.mcp_tools import CHANGES, READS, tools
 from supervisor.runtime import exit_codes
+from tests.support.sizes import FULL
 
 
 def test_a_short_document_stays_as_it_is():
@@ -26,7 +27,7 @@ def test_long_texts_keep_both_ends_and_long_lists_their_beginning():
 @pytest.mark.parametrize(
     "document",
     [
-        {"jobs": [{"payload": {str(key): "\x00" * 50 for key in range(1000)}}] * 1000},
+        {"jobs": [{"payload": {str(key): "\x00" * 50 for key in range(1000)}}] * (1000 if FULL else 120)},
         {"k" * 90_000: 1},
         {"text": '"\\' * 90_000},
     ],

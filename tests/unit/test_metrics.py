@@ -14,7 +14,9 @@ from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
 from supervisor import metrics
+from tests.support import warm
 from tests.support.sizes import within
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,10 +28,9 @@ def directory(tmp_path: Path) -> Path:
 
 
 def python(code: str, directory: Path, *args: str) -> str:
-    """Run *code* in a fresh interpreter; its standard output."""
-    done = subprocess.run(
+    """Run *code* in another process. Returns its standard output."""
+    done = warm.run(
         [sys.executable, "-c", code, str(directory), *args],
-        capture_output=True,
         text=True,
         timeout=60,
         cwd=ROOT,
@@ -76,12 +77,12 @@ DONE = 'supervisor_jobs_total{"kind": "mail", "outcome": "done", "queue": "defau
 
 
 def count(directory: Path, slot: str, times: int, *, kill: bool = False) -> None:
-    done = subprocess.run(
+    done = warm.run(
         [sys.executable, "-c", COUNT, str(directory), slot, str(times), "kill" if kill else "exit"],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         timeout=60,
     )
-    assert done.returncode == (-signal.SIGKILL if kill else 0)
+    assert done.returncode == (-signal.SIGKILL if kill else 0), done.stderr
 
 
 def test_a_slot_goes_on_counting_where_a_killed_worker_stopped(directory: Path) -> None:
@@ -160,13 +161,14 @@ def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Pat
     )
     last = {"supervisor_claims_total": 0.0, 'shop_mails_total{"lang": "en"}': 0.0}
     scrapes = 0
+    assert fleet.stdout is not None
+    wait_until(lambda: any(directory.iterdir()), 30, "the fork server has started")
     while fleet.poll() is None:
         seen = page(directory)
         for name, value in last.items():
             assert seen.get(name, value) >= value, name
             last[name] = seen.get(name, value)
         scrapes += 1
-    assert fleet.stdout is not None
     real = int(fleet.stdout.read().split()[-1])
     assert fleet.wait() == 0
     assert scrapes > 5
