@@ -150,15 +150,15 @@ def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
     while len(ran) < limit:
         one = yield from runs.next()
-        if one is not None:
-            ran.append(one)
-            continue
-        passed: float = 0.0
-        if ahead_s:
-            passed = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
-        if not passed:
+        if one is None and ahead_s:
+            passed: float = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
+            if passed:
+                ahead_s -= passed
+                continue
+            one = yield from runs.next()  # a wait may have ended by itself since the last claim
+        if one is None:
             break
-        ahead_s -= passed
+        ran.append(one)
     yield from runs.end()
     if len(ran) == limit:
         yield from runs.check_none_left(ran)

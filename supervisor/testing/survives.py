@@ -211,10 +211,13 @@ class _Trials:
         """Let time pass until a job is due. False if none will ever be."""
         until: float | None = yield testing_sql.next_wait(self.schema, None)
         yield testing_sql.bring_forward(self.schema, MAX_DELAY_S if until is None else until, None)
-        yield testing_sql.let_in(self.schema)
-        if (yield testing_sql.lanes(self.schema, None)):
+        if (yield from self._any_due()) or (yield testing_sql.pass_time(self.schema, MAX_DELAY_S, None)):
             return True
-        return bool((yield testing_sql.pass_time(self.schema, MAX_DELAY_S, None)))
+        return (yield from self._any_due())  # a wait may have ended by itself meanwhile
+
+    def _any_due(self) -> Actions[bool]:
+        yield testing_sql.let_in(self.schema)
+        return bool((yield testing_sql.lanes(self.schema, None)))
 
     def _stuck(self, job_id: int) -> Actions[None]:
         steps = yield testing_sql.steps_of(self.schema, job_id)

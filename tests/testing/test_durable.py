@@ -11,6 +11,7 @@ from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
 from supervisor import Job, enqueue, handler, result_of, signal
+from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import JobsFailed, SignalTimeout
 from supervisor.testing import Ran, assert_enqueued, drain, run, run_async
 from tests.support.database import Database
@@ -346,3 +347,16 @@ def test_a_step_that_fails_leaves_its_worker_before_a_long_pause() -> None:
 
     assert (run(pauses).event, run(pauses).due_in_s) == ("snoozed", 6)
     assert run(pauses_shortly).event == "failed"
+
+
+def test_a_sleep_that_ends_while_the_drain_looks_for_the_next_one_is_not_missed(conn, monkeypatch):
+    pass_time = testing_sql.pass_time
+
+    def too_late(*arguments):
+        yield from pass_time(*arguments)  # as if the clock had reached the end of the sleep
+        return (yield from pass_time(*arguments))
+
+    monkeypatch.setattr(testing_sql, "pass_time", too_late)
+    enqueue(conn, "s.order", {"order_id": 7})
+    signal(conn, "rating:7", "good")
+    assert ends(drain(conn, ahead=timedelta(days=11))) == [("waiting", "queued"), ("done", "done")]
