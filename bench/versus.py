@@ -1,0 +1,114 @@
+"""Compares this tree with other commits: `python -m bench.versus COMMIT ...`.
+
+Each tree runs single rounds of its own benches drain, latency and enqueue, on a server of its own. The trees take turns
+after each round. A figure is the geometric mean of the rounds' ratios, with a range of two standard errors.
+
+Always true: this file also runs inside the other trees, so it uses only what their benches have too.
+"""
+
+import argparse
+import json
+import math
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from bench import drain, enqueue, latency
+from bench.ground import Ground, in_turns, opened
+from bench.peers.env import install
+from bench.peers.registry import PEERS
+from bench.service import ROOT
+
+_HERE: Final = "this tree"
+_SERVE: Final = "--serve"
+_JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000}
+
+
+def main() -> None:
+    """Print each figure of each tree as a multiple of the first commit's."""
+    parser = argparse.ArgumentParser(prog="python -m bench.versus", description="Compare this tree with commits.")
+    parser.add_argument("commits", nargs="+", metavar="COMMIT", help="the first one is the base of the ratios")
+    parser.add_argument("--only", choices=_JOBS, action="append", help="run only this bench")
+    parser.add_argument("--rounds", type=int, default=30, metavar="N", help="rounds of each (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: depends on the bench)")
+    options = parser.parse_args()
+    if options.rounds < 2:
+        parser.error("--rounds must be at least 2")
+    with ExitStack() as stack:
+        trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: ROOT}
+        runners = {name: stack.enter_context(_runner(tree)) for name, tree in trees.items()}
+        for bench in options.only or _JOBS:
+            request = f"{bench} {options.jobs or _JOBS[bench]}"
+            found = in_turns(list(trees), options.rounds, partial(_ask, runners, request))
+            base = found[options.commits[0]]
+            for figure in base[0]:
+                for name, rounds in found.items():
+                    values = [one[figure] for one in rounds]
+                    against = "" if rounds is base else ratio(values, [one[figure] for one in base])
+                    print(f"{figure:20} {name:12} {statistics.median(values):12,.2f}  {against}".rstrip(), flush=True)
+
+
+def ratio(values: list[float], base: list[float]) -> str:
+    """The mean ratio of the pairs and its range, as text."""
+    logs = [math.log(value / other) for value, other in zip(values, base, strict=True)]
+    mean, error = statistics.mean(logs), 2 * statistics.stdev(logs) / math.sqrt(len(logs))
+    return f"{math.exp(mean):.3f} x ({math.exp(mean - error):.3f}-{math.exp(mean + error):.3f})"
+
+
+@contextmanager
+def _checkout(commit: str) -> Iterator[Path]:
+    packed = subprocess.run(["git", "archive", "--", commit], cwd=ROOT, capture_output=True, check=False)
+    if packed.returncode != 0:
+        raise SystemExit(f"git cannot read the commit {commit}: {packed.stderr.decode(errors='replace').strip()}")
+    with tempfile.TemporaryDirectory(prefix="bench-tree-") as place:
+        subprocess.run(["tar", "-x"], input=packed.stdout, cwd=place, check=True)
+        yield Path(place)
+
+
+def _runner(tree: Path) -> subprocess.Popen[str]:
+    """A process that measures in *tree*. It ends when its input is closed."""
+    return subprocess.Popen(
+        [sys.executable, "-P", __file__, _SERVE],
+        cwd=tree, env={**os.environ, "PYTHONPATH": str(tree)}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+    )  # fmt: skip
+
+
+def _ask(runners: dict[str, subprocess.Popen[str]], request: str, name: str, number: int) -> dict[str, float]:
+    runner = runners[name]
+    assert runner.stdout is not None
+    print(request, file=runner.stdin, flush=True)
+    if not (answer := runner.stdout.readline()):
+        raise SystemExit(f"round {number} of {name} has failed: see the error above")
+    return dict(json.loads(answer))
+
+
+def _serve() -> None:
+    with opened(argparse.Namespace(dir=None), _note) as ground:
+        for request in sys.stdin:
+            bench, jobs = request.split()
+            print(json.dumps(_round(ground, bench, int(jobs))), flush=True)
+
+
+def _round(ground: Ground, bench: str, jobs: int) -> dict[str, float]:
+    if bench == "drain":
+        return {"drain, jobs/s": drain.service_round(ground, jobs, {"processes": 4, "concurrency": 10}, True, "v").rate}
+    producer = install(PEERS["service"], _note)
+    if bench == "latency":
+        return {"latency, p50 ms": latency.service_round(ground, producer, jobs, 4, "v").p50}
+    single, bulk = enqueue._alone(ground, producer, jobs, 5 * jobs, "v")
+    return {"enqueue, single/s": single, "enqueue, bulk/s": bulk}
+
+
+def _note(text: str) -> None:
+    print(text, file=sys.stderr)
+
+
+if __name__ == "__main__":
+    _serve() if sys.argv[1:] == [_SERVE] else main()

@@ -1,0 +1,28 @@
+"""The comparison of this tree with a commit."""
+
+import re
+import sys
+
+from bench.versus import ratio
+from tests.support import warm
+
+
+def versus(*words):
+    return warm.run([sys.executable, "-m", "bench.versus", *words], cwd=warm.ROOT, text=True, timeout=110)
+
+
+def test_both_trees_are_measured():
+    done = versus("HEAD", "--only", "enqueue", "--rounds", "2", "--jobs", "5")
+    assert done.returncode == 0, done.stderr
+    assert re.search(r"single/s +HEAD +[\d,.]+\n.*single/s +this tree +[\d,.]+  [\d.]+ x \(", done.stdout)
+
+
+def test_an_unknown_commit_is_named():
+    done = versus("no-such-commit")
+    assert done.returncode == 1
+    assert "git cannot read the commit no-such-commit" in done.stderr
+
+
+def test_a_ratio_is_of_pairs_so_that_a_drift_of_the_machine_cancels_out():
+    assert ratio([11, 22, 110], [10, 20, 100]) == "1.100 x (1.100-1.100)"
+    assert ratio([2, 1], [1, 2]) == "1.000 x (0.250-4.000)"
