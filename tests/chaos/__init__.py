@@ -1,4 +1,4 @@
-"""Chaos: a real service under load while everything around it fails, and a checker that was not there.
+"""Chaos: a real service under load while everything around it fails, and an independent checker.
 
     python -m tests.chaos --seconds 60 --seed 7          (make chaos)
 
@@ -14,5 +14,5 @@
     report.py    what was done, how much was checked, the worst delays
 
 The seed decides which fault comes when and how hard. What the machine makes of it differs from run to
-run; a run that fails is said with its seed, its faults and the rows in question.
+run; a run that fails prints its seed, its faults and the rows in question.
 """

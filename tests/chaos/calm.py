@@ -20,7 +20,7 @@ from supervisor.db.queries.gates import of_job
 from tests.support.database import Database
 
 STILL_S: Final = 45.0
-"""Above all that may rightly hold up every job there is: a lease, a time limit, the pauses between tries."""
+"""Longer than any legitimate delay of all jobs: a lease, a time limit, the pauses between tries."""
 BASE_S: Final = 60.0
 SLOWEST_PER_S: Final = 15.0
 """Jobs that two services end at least in a second on a machine that others use too."""
@@ -72,7 +72,7 @@ def allowed(db: Database) -> float:
 
 
 def wait(db: Database, revive: Callable[[], None]) -> Calm:
-    """Wait until nothing is queued or running but what waits for dead jobs, as it was told to."""
+    """Wait until no job is queued or running, except those that are held for a dead parent."""
     began = moved = said = time.monotonic()
     most_s = allowed(db)
     least: int | None = None

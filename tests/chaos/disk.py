@@ -42,12 +42,12 @@ class Disk:
         os.chown(self.place, owner.st_uid, owner.st_gid)
 
     def hold(self, db: Database) -> None:
-        """Move all tables of *db* here; nobody may be connected to it."""
+        """Move all tables of *db* here. It must have no open connection."""
         self._server.execute(f"create tablespace {_TABLESPACE} location '{self.place}'")
         self._server.execute(f"alter database {db.name} set tablespace {_TABLESPACE}")
 
     def fill(self) -> None:
-        """From now on hardly a page more fits. Tables grow meanwhile: a limit below what they have is refused."""
+        """Limit the file system to its current use. Tables may grow meanwhile, and mount refuses a lower limit."""
         for spare in range(65):
             used = os.statvfs(self.place)
             if self._limit(str((used.f_blocks - used.f_bfree + 16 * spare) * used.f_frsize)):

@@ -118,7 +118,7 @@ def kill_fork_server(world: World, rng: random.Random) -> None:
 
 @fault(3)
 def stop_fork_server(world: World, rng: random.Random) -> None:
-    """It forks nothing for a while, and just then a worker dies."""
+    """The fork server is frozen for a while, and a worker dies just then."""
     node, seconds = _node(world, rng), rng.uniform(0.2, 2 * world.lease_s)
     pid = world.fork_server(node)
     if pid is None:
@@ -385,7 +385,7 @@ def lose_answers(world: World, rng: random.Random) -> None:
 
 @fault(3)
 def lock_table(world: World, rng: random.Random) -> None:
-    """Somebody's migration holds the hot table."""
+    """A migration locks the table of jobs."""
     seconds = rng.uniform(0.2, 1.5)
     world.note("lock_table", for_s=round(seconds, 2))
     with contextlib.suppress(psycopg.Error), psycopg.connect(world.server.superuser_conninfo(world.db.name)) as conn:
@@ -451,7 +451,7 @@ def no_connections(world: World, rng: random.Random) -> None:
 
 @fault(2)
 def no_lock_room(world: World, rng: random.Random) -> None:
-    """Somebody's migration has used up the server's lock table: what writes fails with "out of shared memory"."""
+    """A migration has filled the server's lock table, so writes fail with "out of shared memory"."""
     seconds = rng.uniform(0.3, 2.0)
     with (
         contextlib.suppress(psycopg.OperationalError),

@@ -1,7 +1,7 @@
 """The kinds of the chaos run.
 
 Each run writes a row when it begins and one when it ends, by a connection of its own, with the fencing
-token and the session it ran under: so a second run of a job, and why there was one, can be told afterwards.
+token and the session it ran under. From these rows the checker finds second runs and their reasons.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _local = threading.local()
 
 
 def _sleep(seconds: float) -> None:
-    """As time.sleep, which fails under libfaketime: that takes a monotonic clock's times for a wall clock's."""
+    """Sleep without time.sleep, which fails under libfaketime: the library confuses the two clocks there."""
     threading.Event().wait(seconds)
 
 
@@ -124,7 +124,7 @@ async def exact(job: Job) -> None:
 
 @handler("c.hold", max_attempts=50)
 async def hold(job: Job, seconds: float) -> None:
-    """As `exact`, and keeps its connection: many of these leave none for others."""
+    """Like `exact`, but keep the connection for a while. Many of these jobs exhaust the pool."""
     with begun(job):
         async with job.transaction() as conn:
             await conn.execute("insert into chaos_exact (job_id, token) values (%s, %s)", (job.id, job.token))

@@ -60,7 +60,7 @@ create view chaos_ended as
 select id, finished_at, 'done' as status from supervisor.history
 union all select id, finished_at, status from supervisor.dead_letter;
 
--- Jobs that wait for a dead one, as they were told to, and those that wait for these.
+-- Jobs that wait for a dead parent (after_failed = 'hold'), and those that wait for these.
 create view chaos_waiting as
 with recursive waiting (id) as (
     select l.child from supervisor.job_after l join supervisor.dead_letter d on d.id = l.parent where l.failed = 'hold'
@@ -148,7 +148,7 @@ def with_parents(rng: random.Random, job: NewJob, ids: list[int]) -> NewJob:
 
 
 def kept(db: Database) -> tuple[dict[str, list[Any]], dict[str, Any]]:
-    """What was not kept, by finding; and how many jobs were there that could have shown it."""
+    """The broken promises by finding, and the numbers of jobs that could have shown them."""
     at_once = db.rows(_AT_ONCE)
     counts = db.rows(
         "select count(ordering_key)::int, count(concurrency_key)::int, count(rate_key)::int, count(after)::int"

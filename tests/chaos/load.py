@@ -2,7 +2,7 @@
 
 The table `chaos_asked` is the truth about what was enqueued: its row commits in the same transaction as
 the job, so a commit whose answer was lost is known all the same. When it was committed is written down afterwards,
-by who has the answer.
+if the producer got the answer.
 
 Elsewhere: jobs with keys and with parents (keys.py).
 """
@@ -106,6 +106,7 @@ class Enqueuer(threading.Thread):
         self._poison = poison
         self._recent = recent
         self._halt = threading.Event()
+        self.committed = 0
         self.rolled_back = 0
         self.interrupted = 0
 
@@ -147,6 +148,7 @@ class Enqueuer(threading.Thread):
             self.rolled_back += len(ids)
         else:
             conn.commit()
+            self.committed += len(ids)
             self._recent.extend(ids)
             conn.execute(
                 "update chaos_asked set committed = clock_timestamp() where job_id = any(%s)",

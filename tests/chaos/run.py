@@ -27,8 +27,13 @@ def run(
     version: str = "18",
     pause_s: float = 1.5,
     logs: Path | None = None,
+    least_kinds: int = 0,
+    least_jobs: int = 0,
 ) -> Report:
-    """Run chaos for *seconds*, wait for calm, and judge; the services' logs go to *logs* if the verdict is bad."""
+    """Run chaos for *seconds*, wait for calm, and judge; the services' logs go to *logs* if the verdict is bad.
+
+    On a slow machine the run goes on until it has had *least_kinds* of faults and *least_jobs*.
+    """
     proc.adopt_orphans()
     rng = random.Random(seed)
     names = set(only.split(",")) if only else set(faults.FAULTS)
@@ -48,7 +53,11 @@ def run(
         for producer in producers:
             producer.start()
         until = time.monotonic() + seconds
-        while time.monotonic() < until:
+        while (
+            time.monotonic() < until
+            or len({entry["fault"] for entry in world.record}) < least_kinds
+            or sum(producer.committed for producer in producers) < least_jobs
+        ):
             name, does = faults.pick(rng)
             pause = rng.uniform(0.2, 1.0) * pause_s
             if name in names:

@@ -8,6 +8,7 @@ import os
 import pytest
 
 from tests.chaos.run import run
+from tests.support.sizes import FULL
 
 
 @pytest.mark.timeout(400)
@@ -16,8 +17,10 @@ def test_nothing_is_lost_doubled_or_wrongly_charged_under_faults() -> None:
     report = run(
         seed=int(os.environ.get("CHAOS_SEED", "20")),
         seconds=float(os.environ.get("CHAOS_SECONDS", "22")),
-        per_s=50,
+        per_s=50 if FULL else 30,
         pause_s=0.5,
+        least_kinds=8,
+        least_jobs=501,
     )
     print(report.text())
     assert report.verdict.clean, f"{report.text()}\n{report.log_tail}"

@@ -61,10 +61,10 @@ class World:
         self.began = time.monotonic()
         self.began_at = self.now()
         self.stops = 0
-        """Stops after which it was looked whether a job was left running."""
+        """How many stops were checked for jobs that were left running."""
         self.left_running: list[Any] = []
         self.sleeps = 0
-        """Times that all supervisors slept, after which it was looked whether a living worker lost its lease."""
+        """How many sleeps of all supervisors were checked for living workers that lost their leases."""
         self.robbed: list[Any] = []
         for number in range(nodes):
             proxy = Proxy(self.db.conninfo).start()
@@ -161,14 +161,14 @@ class World:
             self.signal_tree(node, signal.SIGCONT)
 
     def exit_code(self, node: Node, deadline_s: float) -> int | None:
-        """Wait for a supervisor that was told to stop; None: it has not exited in time."""
+        """The exit code of a stopping supervisor, or None if it does not exit in time."""
         try:
             return node.service._running_process().wait(deadline_s)
         except subprocess.TimeoutExpired:
             return None
 
     def sessions_of(self, node: Node) -> int | None:
-        """What the workers' sessions of this supervisor name as their parent; None if it has not said that it lives."""
+        """The supervisor's id in the table `parent`, or None before its first heartbeat."""
         found = self.db.rows("select id from supervisor.parent where pid = %s", [node.service.parent_pid])
         return int(found[-1][0]) if found else None
 

@@ -16,7 +16,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture
 def service(service: Callable[..., Service], tmp_path: Path) -> Callable[..., Service]:
-    """As the general one: `service(processes=2, concurrency=5)`."""
+    """Start services like the general fixture, each with its own run directory and a health port."""
 
     def start(**options: Any) -> Service:
         options.setdefault("run_dir", tmp_path / f"run-{next(_numbers)}")

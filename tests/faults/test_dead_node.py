@@ -78,7 +78,7 @@ def test_jobs_of_a_dead_node_are_taken_up_within_lease_and_reaper_interval(
 def test_a_service_that_is_restarted_where_it_was_killed_takes_its_jobs_up_at_once(
     db: Database, service: Start, tmp_path: Path
 ) -> None:
-    """A container that was killed whole, and is started again: nobody waits for the lease, which is 30 s here."""
+    """A whole container is killed and started again. Its jobs do not wait for the lease of 30 s."""
     settings = {
         **SETTINGS,
         "processes": 1,
@@ -100,7 +100,7 @@ def test_a_service_that_is_restarted_where_it_was_killed_takes_its_jobs_up_at_on
 
 
 def test_a_living_service_whose_rows_are_deleted_goes_on(db: Database, service: Start) -> None:
-    """B15: whoever cleans up workers' rows by hand costs the running jobs a second run, never a job."""
+    """B15: if an operator deletes the rows of workers, the running jobs run again. No job is lost."""
     one = service(**{**SETTINGS, "processes": 1})
     conn = db.connect()
     jobs = [enqueue(conn, "f.slow", {"seconds": 2.0}).id for _ in range(5)]

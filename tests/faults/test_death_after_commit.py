@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 def test_a_death_after_the_commit_is_charged_to_nobody(
     db: Database, service: Callable[..., Service], proxy: Proxy
 ) -> None:
-    """The log once said that the job was charged a crash, and its run was counted nowhere."""
+    """The log reports no crash for the job, and the metric counts its run as done."""
     one = service(
         handlers=MODULES, processes=1, concurrency=1, lease_s=60, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo}
     )

@@ -1,4 +1,4 @@
-"""A database whose encoding is none: what a cluster made with the locale C and no further word has."""
+"""A database with the encoding SQL_ASCII, which is the default of a cluster with the locale C."""
 
 import os
 from collections.abc import Iterator
@@ -26,10 +26,10 @@ def ascii_db(server: Server) -> Iterator[Database]:
 
 
 def test_a_sql_ascii_database_serves_like_any_other(ascii_db: Database) -> None:
-    """It once ended every worker at its first claim: the driver returned bytes for text."""
+    """The driver returns bytes for text in such a database, unless the connection names an encoding."""
     with psycopg.connect(ascii_db.conninfo, autocommit=True) as conn:
         job = enqueue(conn, "t.effect", {"note": "grüße"})
-    with Service(ascii_db) as running:
+    with Service(ascii_db, processes=1) as running:
         running.wait_ready()
         ascii_db.wait_for("select count(*)::int from supervisor.history", 1)
         assert running.stop() == 0
@@ -38,12 +38,12 @@ def test_a_sql_ascii_database_serves_like_any_other(ascii_db: Database) -> None:
 
 
 def test_a_job_with_a_byte_that_is_not_utf8_is_dead_alone(ascii_db: Database) -> None:
-    """It once stopped every job behind it: the server refused each claim that it was part of."""
+    """The server refuses each claim that includes this job. The jobs behind it must still run."""
     with psycopg.connect(ascii_db.conninfo, autocommit=True) as conn:
         bad = b"""select id from supervisor.enqueue('t.effect', '{"note": "gr\xfc\xdfe"}')"""
         [(dead,)] = conn.execute(bad).fetchall()
         good = [enqueue(conn, "t.effect", {"note": "grüße"}).id for _ in range(20)]
-    with Service(ascii_db) as running:
+    with Service(ascii_db, processes=1) as running:
         running.wait_ready()
         ascii_db.wait_for("select count(*)::int from supervisor.job", 0, 20)
         assert running.stop() == 0

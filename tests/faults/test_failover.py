@@ -1,13 +1,11 @@
-"""The server that took writes takes none any more; nobody touches the service.
+"""The server stops taking writes, and the service recovers without an operator.
 
-the primary is lost under load, its standby promoted, and the old primary back at its address as a standby
-a server that stays up, answers, lets everybody listen, and refuses to write
+Either the primary is lost and its standby is promoted, or the server stays up and refuses to write.
 """
 
 import random
 import threading
 import time
-from collections.abc import Callable
 from typing import Any
 
 import psycopg
@@ -18,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 from supervisor import NewJob, enqueue, enqueue_many
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.migrate import migrate
-from tests.faults.test_outages import Load, all_done, assert_every_part_works, error_rates, wait_out
+from tests.faults.test_outages import WARM_UP, Load, all_done, assert_every_part_works, error_rates, wait_out
 from tests.support.database import EFFECTS, Database
 from tests.support.fault_handlers import MODULES
 from tests.support.pgbouncer import PgBouncer
@@ -40,10 +38,11 @@ class _Asked(threading.Thread):
         self._halt = threading.Event()
         self.acknowledged: list[int] = []
         self.failures = 0
+        self.per_s = PER_S
 
     def run(self) -> None:
         conn: psycopg.Connection[Any] | None = None
-        while not self._halt.wait(10 / PER_S):
+        while not self._halt.wait(10 / self.per_s):
             try:
                 if conn is None or conn.closed:
                     conn = psycopg.connect(self._conninfo)
@@ -53,6 +52,7 @@ class _Asked(threading.Thread):
                 self.failures += 1
                 if conn is not None:
                     conn.close()
+                self._halt.wait(0.1)
                 continue
             self.acknowledged += [job.id for job in made]
 
@@ -66,6 +66,7 @@ class _App:
 
     def __init__(self, conninfo: str) -> None:
         self.conninfo = conninfo
+        self.name = DBNAME
 
 
 OURS = "pg-supervisor%"
@@ -73,8 +74,10 @@ OURS = "pg-supervisor%"
 
 @pytest.mark.timeout(240)
 def test_a_failover_loses_no_acknowledged_job_and_needs_no_operator(tmp_path: Any) -> None:
-    """B28: read-only and dead servers are left; work goes on within 10 s of a writable one being there. Then the old
-    primary is back, named first in the address and healthy: nobody is drawn to it, whatever has to connect anew."""
+    """B28: the service leaves dead and read-only servers, and works again within 10 s of the promotion.
+
+    Then the old primary returns as a standby. It is first in the address, but no new connection stays on it.
+    """
     with Replicas() as replicas:
         migrate(replicas.conninfo)
         with replicas.connect(0) as conn:
@@ -95,18 +98,17 @@ def test_a_failover_loses_no_acknowledged_job_and_needs_no_operator(tmp_path: An
             service.wait_ready()
             asked = _Asked(replicas.conninfo)
             asked.start()
-            done: Callable[[int], int] = lambda number: _count(replicas, number)  # noqa: E731
-            wait_until(lambda: done(0) > 500, 30, "jobs run on the primary")
+            _wait_done(replicas, 0, 500 if FULL else 100)
             replicas.kill_primary()
             threading.Event().wait(random.uniform(0.2, 1.0))  # the cluster manager makes up its mind
             promoted_in = replicas.promote()
             back = time.monotonic()
-            before = done(1)
-            wait_until(lambda: done(1) > before, 30, "jobs run on the promoted server")
+            _wait_done(replicas, 1, 0)
             resumed_in = time.monotonic() - back
             sent = len(asked.acknowledged)
             wait_until(lambda: len(asked.acknowledged) > sent + 200, 30, "the producer is back")
 
+            asked.per_s = PER_S if FULL else 50
             replicas.rejoin()
             avoided_in = _everyone_connects_anew(replicas, service)
             asked.stop()
@@ -162,8 +164,10 @@ class _Behind:
 
 @pytest.mark.timeout(120)
 def test_after_a_promotion_the_service_connects_through_the_pooler_beside_each_server() -> None:
-    """PgBouncer repeats what its own first connection was told, that its server is a standby, until it is reloaded.
-    Commands and migrations find the server that writes too, though the other one is named first."""
+    """Until it is reloaded, PgBouncer reports its server as a standby, because its first connection found one.
+
+    Commands and migrations also find the writable server, although it is second in the address.
+    """
     with Replicas() as replicas:
         migrate(replicas.address)
         with replicas.connect(0) as conn:
@@ -208,7 +212,7 @@ def test_a_server_that_refuses_writes_is_left_and_found_again(db: Database, serv
     load.start()
     pooled = Load(db, 20, "f.transaction")
     pooled.start()
-    db.wait_for("select count(*) > 300 from supervisor.history", True, 20)
+    db.wait_for("select count(*) > %s from supervisor.history", True, 20, [WARM_UP])
     marks: list[int] = []
     try:
         server.execute("alter system set default_transaction_read_only = on")
@@ -239,15 +243,17 @@ def test_a_server_that_refuses_writes_is_left_and_found_again(db: Database, serv
     assert one.stop() == 0
 
 
-def _count(replicas: Replicas, number: int) -> int:
+def _wait_done(replicas: Replicas, number: int, more_than: int) -> None:
+    """Wait until more than so many further jobs are done on this server."""
     with replicas.connect(number) as conn:
-        [(count,)] = conn.execute("select count(*) from supervisor.history").fetchall()
-        return int(count)
+        [(before,)] = conn.execute("select count(*) from supervisor.history")
+        enough = "select count(*) > %s from supervisor.history"
+        wait_until(
+            lambda: conn.execute(enough, [before + more_than]).fetchone() == (True,), 30, f"jobs run on server {number}"
+        )
 
 
 def _wait_empty(replicas: Replicas) -> None:
-    def empty() -> bool:
-        with replicas.connect(1) as conn:
-            return conn.execute("select count(*) from supervisor.job").fetchone() == (0,)
-
-    wait_until(empty, 60, "the queue is empty")
+    with replicas.connect(1) as conn:
+        left = "select count(*) from supervisor.job"
+        wait_until(lambda: conn.execute(left).fetchone() == (0,), 60, "the queue is empty")

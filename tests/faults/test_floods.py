@@ -1,4 +1,4 @@
-"""Much of anything, and numbers at their end: bounded, and the rest goes on as before."""
+"""Large payloads, many queues and extreme numbers use bounded resources and do not disturb other jobs."""
 
 import json
 import signal
@@ -46,7 +46,7 @@ def cpu_s(pids: list[int]) -> float:
 
 
 def command(one: Service, *words: str) -> Any:
-    """What the command line says, as JSON."""
+    """Run a command and return its JSON output."""
     done = warm.run(
         [sys.executable, "-m", "supervisor", *words, "--json"],
         env=one.env, text=True, timeout=30, check=False,
@@ -119,7 +119,7 @@ def test_thousands_of_queues_all_run_and_cost_little_afterwards(db: Database, se
     assert one.stop() == exit_codes.OK
 
 
-# -- kinds nobody knows --------------------------------------------------------------------------
+# -- unknown kinds -------------------------------------------------------------------------------
 
 
 @pytest.mark.timeout(600)

@@ -80,7 +80,7 @@ def test_more_threads_than_connections_in_djangos_pool(db: Database, service: St
 
 @pytest.mark.timeout(1500 if FULL else 120)
 def test_sessions_of_sqlalchemy_leak_no_connection_and_work_after_a_cut(db: Database, service: Start) -> None:
-    count, pool = 10_000 if FULL else 200, 2
+    count, pool = 10_000 if FULL else 40, 2
     service(handlers="tests.support.session_handlers", processes=1, pool_size=pool)
     conn = db.connect()
     for done in (count, 2 * count):

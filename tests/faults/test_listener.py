@@ -1,4 +1,4 @@
-"""The LISTEN connection dies, or is deaf: jobs start late by a moment, never by a poll interval that nobody names."""
+"""The LISTEN connection dies or receives nothing. Jobs start a moment later, or the service reports that it polls."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 Start = Callable[..., Service]
 LISTEN = "pg-supervisor listen%"
 AWAY_ROUNDS = 30 if FULL else 10
-GAP_ROUNDS = 300 if FULL else 40
+GAP_ROUNDS = 300 if FULL else 20
 EMPTY_ROUNDS = 2000 if FULL else 100
 # Other tests run on this machine too. Both are far below any poll interval, which is what must show.
 PROMPT_S = within(0.25, busy_s=2.0)
@@ -124,7 +124,7 @@ def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database,
     took = []
     for _ in range(EMPTY_ROUNDS):
         first = enqueue(conn, "t.noop").id  # its end is followed by an empty claim
-        db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [first])
+        db.wait_for("select count(*) from supervisor.history where id = %s", 1, 10, [first])
         time.sleep(rng.random() * 0.004)  # the moment is the point: around that claim
         second = enqueue(conn, "t.effect").id
         took.append(started_after(db, second, "created_at"))
@@ -176,7 +176,7 @@ def test_behind_a_transaction_pooler_it_says_so_and_polls(db: Database, server: 
 
 
 async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: Database, server: Server) -> None:
-    """The pooler once got each notification, also after the service was gone, and warned of it."""
+    """Otherwise the pooler would receive each notification and warn of it, even after the service has stopped."""
     with PgBouncer(server, pool=1) as pooler:
         address, deaf = pooler.conninfo(db.name), asyncio.Event()
 

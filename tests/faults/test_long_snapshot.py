@@ -58,7 +58,7 @@ async def look(db: Database) -> TableHealth:
 
 @pytest.mark.timeout(900 if FULL else 120)
 def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, service: Start) -> None:
-    """The oldest snapshot is told with its age and its owner. What a claim costs in pages: db/test_pinned.py."""
+    """The service reports the age and the owner of the oldest snapshot. db/test_pinned.py counts pages of claims."""
     one = service(handlers=MODULES, processes=2, concurrency=10, watch_every_s=0.5)
     throughput(db, one)  # connections are open, plans are made
     pin = db.connect(autocommit=False, application_name="nightly report")

@@ -13,10 +13,11 @@ from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.proxy import Proxy, function_called
 from tests.support.service import Service
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
-LOST = 100
+LOST = 100 if FULL else 40
+STATEMENTS = ("open_session", "move_session", "work", "settle", "commit")
 Start = Callable[..., Service]
 
 
@@ -32,16 +33,19 @@ def through(proxy: Proxy, **settings: Any) -> dict[str, Any]:
 
 @pytest.mark.timeout(180)
 def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18, promise 2: 100 answers to claims, acks, settles, session openings and moves, and commits are lost.
+    """B18, promise 2: answers to claims, results, commits, and openings and moves of sessions are lost.
 
-    No lease has passed, so nothing runs twice, nothing is charged, and nobody reports a lost lease.
+    No lease expires, so no job runs twice or is charged, and the service reports no lost lease.
     """
     rng = random.Random(20)
 
     def rule(sql: str) -> str | None:
-        if sum(proxy.lost.values()) >= LOST:
-            return None
         called = function_called(sql) or sql.lower()
+        missing = [what for what in STATEMENTS if not proxy.lost[what]]
+        if called in missing:
+            return called
+        if sum(proxy.lost.values()) >= LOST - len(missing):
+            return None
         if called == "open_session":
             return called if proxy.lost[called] < 4 else None
         if called == "move_session":
@@ -61,7 +65,7 @@ def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start
         kinds |= {job.id: job_.kind for job, job_ in zip(added, batch, strict=True)}
         db.wait_for("select count(*) < 60 from supervisor.job", True, 30)
     assert sum(proxy.lost.values()) == LOST, proxy.lost
-    assert all(proxy.lost[what] for what in ("open_session", "move_session", "work", "settle", "commit")), proxy.lost
+    assert all(proxy.lost[what] for what in STATEMENTS), proxy.lost
 
     db.wait_for("select count(*) from supervisor.job", 0, 30)
     print(f">>> {len(kinds)} jobs, lost {dict(proxy.lost)}")
@@ -81,7 +85,7 @@ def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start
 
 
 def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18: nobody but the database knows of that claim; the worker moves on and the jobs come back."""
+    """B18: only the database knows of the claim. The worker moves to a new session, and the jobs are queued again."""
     one = service(**through(proxy, processes=1, concurrency=4, prefetch=0))
     conn = db.connect()
     for _ in range(5):
@@ -99,7 +103,7 @@ def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, se
 
 
 def test_jobs_of_a_lost_claim_come_back_while_every_hand_is_busy(db: Database, service: Start, proxy: Proxy) -> None:
-    """Once they waited until some running job ended: the worker had no reason to say anything sooner."""
+    """The worker must release them without waiting for a running job to end."""
     service(**through(proxy, processes=1, concurrency=1, prefetch=1))
     conn = db.connect()
     long = enqueue(conn, "t.sleep", {"seconds": 60}).id
@@ -114,9 +118,9 @@ def test_jobs_of_a_lost_claim_come_back_while_every_hand_is_busy(db: Database, s
 
 
 def test_a_half_open_connection_costs_no_lease(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18, B24: what is connected gets no answer any more, new connections do; leases are renewed in time.
+    """B18, B24: open connections get no more answers, but new ones work. Leases are renewed in time.
 
-    Once the driver waited ten seconds more for the server to take back the renewal, and the lease passed.
+    The lease would expire if the driver waited for the server to cancel the unanswered renewal.
     """
     one = service(**through(proxy, processes=2, concurrency=2, lease_s=6, statement_timeout_s=2))
     conn = db.connect()

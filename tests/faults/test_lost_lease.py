@@ -1,4 +1,4 @@
-"""A run that lost its lease changes nothing, and its code is told to stop."""
+"""A run that has lost its lease changes nothing, and its handler is cancelled."""
 
 import signal
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from tests.support.service import Service
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
-KEPT = 30.0  # s; the lease of whoever takes over, which a busy machine must not cost it
+KEPT = 30.0  # seconds; the second service must not lose its lease on a busy machine
 
 
 def freeze(service: Service) -> list[int]:
@@ -32,9 +32,9 @@ def thaw(pids: list[int]) -> None:
 
 @pytest.mark.parametrize("kind", ["f.slow", "f.slow_sync"])
 def test_a_run_that_lost_its_lease_is_told_to_stop_and_changes_nothing(db: Database, service: Start, kind: str) -> None:
-    """B14: A is stopped until B has taken its job over and done it; then A goes on under a new session.
+    """B14: A is frozen until B has taken over its job. Then A goes on under a new session.
 
-    Concurrency 1 without prefetch: once A, with no hand free, learned of it only when its handler ended.
+    A has no free slot, so it sends no claim. It must still notice the loss before its handler ends.
     """
     settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "prefetch": 0, "lease_s": 2, "retry_base_s": 0.1}
     first = service(**settings, name="pod-0")
@@ -91,7 +91,7 @@ def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: S
 
 
 def test_a_release_after_the_lease_changes_nothing(db: Database, service: Start) -> None:
-    """B14: A is told to leave while it is stopped; what it then releases, started or not, runs in B."""
+    """B14: A gets SIGTERM while it is frozen. All its jobs run in B, whether A had started them or not."""
     settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "lease_s": 2, "retry_base_s": 0.1}
     first = service(**settings, prefetch=4, drain_timeout_s=0.5)
     conn = db.connect()
@@ -102,6 +102,10 @@ def test_a_release_after_the_lease_changes_nothing(db: Database, service: Start)
     second.wait_event("lease.reaped", 10)
     db.wait_for("select count(*) from effects where note = 'start'", 2, 10)
     first.send(signal.SIGTERM)
+    # The parent goes first. A worker that does not know of the stop yet would rightly claim the jobs again.
+    thaw([first.parent_pid])
+    first.wait_event("supervisor.stopping")
+    first.get("/livez")  # its loop has turned, so the message to the worker is sent
     thaw(pids)
     first.wait_exit(10)
     db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 3, 30)

@@ -1,6 +1,6 @@
-"""The database freezes, is away, or has no room: the service waits, and is itself again soon after.
+"""The database freezes, is down, or has no free connection. The service waits, and recovers soon afterwards.
 
-Freezing is SIGSTOP of the server: connections stay up and nobody answers, which no error announces.
+A freeze is a SIGSTOP of the server: connections stay open, and neither an answer nor an error arrives.
 """
 
 import os
@@ -29,7 +29,8 @@ from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
-MEMORY_MB = 50
+MEMORY_MB, MEMORY_EVERY_S = 50, 0.25 if FULL else 2.0
+WARM_UP = 300 if FULL else 50  # jobs that are done before a fault begins
 # B18: 4 workers at 500 jobs/s, frozen for 30 s, then for 3 leases. A lease that outlives a freeze must do so with a
 # renewal that was due just when it began, and before the service fences itself at 0.7 of it.
 WORKERS, PER_S = (4, 500) if FULL else (2, 200)
@@ -45,24 +46,20 @@ class Load(threading.Thread):
 
     def __init__(self, db: Database, per_s: int, kind: str = "t.effect") -> None:
         super().__init__(name="load", daemon=True)
-        self._db, self._per_s, self._kind = db, per_s, kind
+        self._db, self.per_s, self._kind = db, per_s, kind
         self._end = threading.Event()
         self.jobs: list[int] = []
         self.unsure = 0
 
     def run(self) -> None:
         conn: psycopg.Connection[Any] | None = None
-        batch = max(1, self._per_s // 20)
-        while not self._end.wait(batch / self._per_s):
+        while not self._end.wait((batch := max(1, self.per_s // 20)) / self.per_s):
             try:
                 if conn is None or conn.closed:
                     conn = psycopg.connect(self._db.conninfo, autocommit=True, connect_timeout=5)
                 self.jobs += [job.id for job in enqueue_many(conn, [NewJob(self._kind)] * batch)]
             except psycopg.Error:  # away, or up and refusing to write
                 self.unsure += batch
-                if conn is not None:
-                    conn.close()
-                conn = None
         if conn is not None:
             conn.close()
 
@@ -85,12 +82,13 @@ def frozen(server: Server) -> Iterator[None]:
             proc.kill(pid, signal.SIGCONT)
 
 
-def wait_out(seconds: float, meanwhile: Callable[[], None] = lambda: None) -> None:
+def wait_out(seconds: float, meanwhile: Callable[[], None] = lambda: None, every_s: float = 0.25) -> None:
     """Let an outage last so long, looking on."""
     end = time.monotonic() + seconds
+    meanwhile()
     while (left := end - time.monotonic()) > 0:
+        time.sleep(min(left, every_s))
         meanwhile()
-        time.sleep(min(left, 0.25))
 
 
 def memory(service: Service) -> int:
@@ -146,8 +144,9 @@ def test_a_freeze_shorter_than_the_lease_costs_no_second_run(db: Database, serve
         most = max(most, memory(one))
 
     with frozen(server):
-        wait_out(FREEZE_S, look)
-    db.wait_for("select count(*) > %s from supervisor.history", True, 30, [7 * PER_S])
+        wait_out(FREEZE_S, look, MEMORY_EVERY_S)
+    enough = 7 * PER_S if FULL else len(load.jobs) + PER_S
+    db.wait_for("select count(*) > %s from supervisor.history", True, 30, [enough])
     jobs = load.stop()
     all_done(db, jobs)
     look()
@@ -181,7 +180,7 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
     db.wait_for("select count(*) from effects where note = 'start'", 6, 10)
     thaw(stopped)
     load.start()
-    db.wait_for("select count(*) > 100 from supervisor.history", True, 20)
+    db.wait_for("select count(*) > %s from supervisor.history", True, 20, [min(100, WARM_UP)])
     before, most = memory(first), 0
 
     def look() -> None:
@@ -189,7 +188,9 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
         most = max(most, memory(first))
 
     proxy.freeze()
-    wait_out(0.5 + 3 * SHORT_LEASE_S, look)
+    if not FULL:
+        load.per_s = 2  # from now on, only B gets these jobs
+    wait_out(0.5 + 3 * SHORT_LEASE_S, look, MEMORY_EVERY_S)
     proxy.thaw()
     jobs = load.stop()
     all_done(db, [*jobs, *slow], 60)
@@ -214,7 +215,7 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
 def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
     db: Database, server: Server, service: Start
 ) -> None:
-    """B18: nobody could renew meanwhile, so nobody is taken for dead: no job is charged or runs twice."""
+    """B18: no supervisor could renew its leases, so none counts as dead. No job is charged or runs twice."""
     one = service(
         handlers=MODULES, processes=2, concurrency=5, lease_s=3, reap_every_s=0.05, statement_timeout_s=1, fence=False
     )
@@ -232,10 +233,9 @@ def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
 
 @pytest.mark.timeout(150)
 def test_claims_stop_while_results_wait_at_their_limit(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18: results that cannot be stored hold back claims, not memory without end; all of them are stored later.
+    """B18: a worker stops claiming while it cannot store results, so its memory is bounded.
 
-    Once the wish to claim was forgotten when the results of a whole backlog were stored at once: the worker
-    then slept in front of a full queue.
+    Later it stores all of them at once, and must then claim again without a wake-up.
     """
     one = service(
         handlers=MODULES, processes=1, concurrency=4, prefetch=100, max_unacked=20, lease_s=30, statement_timeout_s=5,
@@ -304,12 +304,12 @@ def test_starts_while_the_database_is_down(db: Database, server: Server, service
 
 @pytest.mark.timeout(300 if FULL else 180)
 def test_an_outage_under_load_ends_when_the_database_is_back(db: Database, server: Server, service: Start) -> None:
-    """B29, B44: away, crashed and started anew; within 10 s every part works and the rate is as before."""
+    """B29, B44: the server crashes and restarts. Within 10 s every part works again and the backlog is gone."""
     one = service(handlers=MODULES, processes=2, concurrency=10, lease_s=30, renew_every_s=2, retry_base_s=0.1)
     workers = one.worker_pids()
     load = Load(db, 100)
     load.start()
-    db.wait_for("select count(*) > 300 from supervisor.history", True, 20)
+    db.wait_for("select count(*) > %s from supervisor.history", True, 20, [WARM_UP])
     live: list[tuple[int, float]] = []
 
     def look() -> None:
@@ -354,7 +354,7 @@ def assert_every_part_works(db: Database, service: Service) -> None:
     assert time.monotonic() - began < within(2, busy_s=4), "woken, not polled"
     late = enqueue(conn, "t.effect", in_=0.5).id
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 5, [late])
-    # A holder that nobody renews: the reaper is there, and so is the sweep.
+    # A job in a new queue, and a job of an expired session: the sweep and the reaper must find them.
     lost = enqueue(conn, "t.effect", queue="lost").id
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 5, [lost])
     db.execute(
@@ -379,7 +379,7 @@ def test_half_of_all_connects_fail(db: Database, service: Start, proxy: Proxy, s
     workers = one.worker_pids()
     load = Load(db, 100)
     load.start()
-    db.wait_for("select count(*) > 100 from supervisor.history", True, 20)
+    db.wait_for("select count(*) > %s from supervisor.history", True, 20, [min(100, WARM_UP)])
     proxy.refuse = lambda number: number % 2 == 0
     for _ in range(20 if FULL else 8):
         proxy.cut()

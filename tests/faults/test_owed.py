@@ -1,4 +1,4 @@
-"""Since when the database owes a worker an answer is on its scoreboard: from that its parent can say what is wrong."""
+"""A worker's scoreboard shows how long it has waited for the database, so its parent can report the cause."""
 
 import time
 

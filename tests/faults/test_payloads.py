@@ -1,4 +1,4 @@
-"""What producers of other releases and other languages put into the queue stops nobody."""
+"""Jobs from producers of other releases and other languages never stop a worker."""
 
 import json
 import time
@@ -51,7 +51,7 @@ def test_an_unknown_kind_is_put_back_and_done_by_a_service_that_knows_it(db: Dat
 
 
 def test_an_unknown_kind_is_dead_after_the_limit(db: Database, service: Start) -> None:
-    """B21: for ever is no answer either."""
+    """B21: a job does not wait for ever for a worker that knows its kind."""
     service(handlers=OLDER, processes=1, unknown_kind_limit_s=1)
     job = insert(db, "f.newer", {})
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", 15, [job])
@@ -126,7 +126,7 @@ def test_unreadable_payloads_are_dead_at_once_with_a_clear_text(db: Database, se
 
 
 def test_a_queue_full_of_unreadable_jobs_holds_up_nobody(db: Database, service: Start) -> None:
-    """B21: thousands of rows that nobody can run, of one release's mistake."""
+    """B21: a faulty release has added thousands of jobs that no worker can run."""
     service(handlers=MODULES, processes=2)
     db.execute(
         "insert into supervisor.job (kind, payload) select case when n % 2 = 0 then 'f.typed' else 'f.nobody' end,"

@@ -14,6 +14,7 @@ from tests.support.database import Database
 from tests.support.provider import Provider
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
 
 JOBS = 10_000 if FULL else 1_500
 AWAY_S = 120.0 if FULL else 6.0
@@ -44,7 +45,7 @@ def test_an_outage_costs_no_attempts_and_a_bug_does(db: Database, service: Calla
         two.kill()
         while time.monotonic() < began + AWAY_S:
             time.sleep(KILL_EVERY_S)
-            os.kill(one.worker_pids()[0], signal.SIGKILL)
+            os.kill(wait_until(one.worker_pids, 20, "a worker is ready")[0], signal.SIGKILL)
         assert db.value("select count(*) from supervisor.job where kind = 'p.charge'") == JOBS
         assert db.value("select sum(attempts) from supervisor.job where lease is null and kind = 'p.charge'") == 0
         provider.come_back()

@@ -1,4 +1,4 @@
-"""A database that refuses what any run would ask of it now is waited out; only a value's own fault ends its job."""
+"""A worker waits while the database refuses all results. A job is dead only if its own result is at fault."""
 
 import pytest
 
@@ -30,10 +30,11 @@ def refuse(db: Database, table: str, when: str, sqlstate: str) -> None:
 
 @pytest.mark.parametrize("sqlstate", ["53100", "53200", "53400", "58030", "42501"])
 async def test_a_shortage_of_the_server_costs_no_result(db: Database, sqlstate: str) -> None:
-    """Runs that had succeeded became dead, and their results were lost, for a shortage of seconds."""
+    """Successful runs keep their results until the server can store them."""
     refuse(db, "supervisor.result", "insert on TABLE for each row", sqlstate)
     async with worker(db.conninfo) as one:
-        jobs = [enqueue(db.connect(), "o.sum", {"a": 1, "b": number}).id for number in range(4)]
+        conn = db.connect()
+        jobs = [enqueue(conn, "o.sum", {"a": 1, "b": number}).id for number in range(4)]
         one.claim_loop.wake()
         await wait_until_async(lambda: one.claim_loop.unstored == 4 and one.claim_loop._failures >= 3)
         assert db.statuses() == {"running": 4}

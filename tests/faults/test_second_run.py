@@ -2,7 +2,7 @@
 
     run 1 loses its lease and goes on in its thread; the same worker claims the job again: run 2; run 1 ends
 
-Known by the job's id alone, run 2 was forgotten here: a move of the session left it behind, and a drain did not wait.
+The worker must tell the runs apart: a move of the session takes run 2 along, and a drain waits for it.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def second_run_alone(db: Database, start: Start, proxy: Proxy, second_s: float, 
     job = enqueue(db.connect(), "t.stubborn_sync", {"seconds": FIRST_S}).id
     db.wait_for("select count(*) from effects where note = 'start'", 1)
     db.execute("update supervisor.job set payload = jsonb_build_object('seconds', %s::float8)", [second_s])
-    # What reap() does to a session that nobody renewed in time.
+    # What reap() does to a session that was not renewed in time.
     db.execute(
         "update supervisor.session set closed_at = clock_timestamp(), closed_as = 'reaped' where closed_at is null"
     )

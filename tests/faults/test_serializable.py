@@ -21,8 +21,10 @@ EACH_SECOND = {"CRON_ENTRIES": json.dumps({"tick": [{"cron": "* * * * * *", "mis
 
 @pytest.mark.timeout(300 if FULL else 150)
 def test_a_role_that_defaults_to_serializable_changes_nothing(db: Database, service: Start) -> None:
-    """B19: jobs of all endings on several workers: each runs once, nobody crashes, none waits for a lease to pass,
-    and an entry of each second fires each tick once."""
+    """B19: jobs succeed and fail on several workers. Each attempt runs once, without a crash or a lost lease.
+
+    A schedule fires exactly once for each second.
+    """
     db.execute("alter role current_user in database " + db.name + " set default_transaction_isolation = 'serializable'")
     assert db.connect().execute("show default_transaction_isolation").fetchone() == ("serializable",)
     one = service(

@@ -43,8 +43,7 @@ def default_to(db: Database, values: dict[str, str]) -> None:
 
 @pytest.mark.pg("15", "18")
 def test_the_service_needs_no_default_of_its_role(db: Database, service: Start) -> None:
-    """LISTEN was once cut off by idle_session_timeout again and again, and no cron entry was fired under another
-    DateStyle than ISO."""
+    """For example, idle_session_timeout must not end LISTEN, and schedules must fire under any DateStyle."""
     limits = {**LIMITS, "transaction_timeout": "'1s'"} if db.server.version == "18" else LIMITS
     direct = make_conninfo(db.conninfo, options="-cstatement_timeout=0 -clock_timeout=0 -cidle_session_timeout=0")
     default_to(db, {**FORMS, **limits})
@@ -71,7 +70,7 @@ def test_the_service_needs_no_default_of_its_role(db: Database, service: Start) 
 
 
 def test_what_a_callers_session_writes_in_another_style_is_read(db: Database) -> None:
-    """Its settings are its own: answers come in a form that does not depend on them."""
+    """The caller's settings stay unchanged. The answers have a form that does not depend on them."""
     default_to(db, FORMS)
     with db.connect() as conn:
         assert conn.execute("show datestyle").fetchone() == ("German, DMY",)

@@ -25,8 +25,7 @@ OVERDUE = "select count(*) from supervisor.session where closed_at is null and e
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("supervisors", [1, 3])
 def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service: Start, supervisors: int) -> None:
-    """A suspended or starved machine: all that runs on it stands still and goes on together. Its own reaper buried the
-    healthy jobs once, at the third pause."""
+    """A machine is suspended three times, with all its processes. Its reaper must not charge the healthy jobs."""
     settings: dict[str, Any] = {"handlers": MODULES, "processes": 1, "concurrency": 2, "prefetch": 0, "lease_s": 2.0}
     services = [service(**settings) for _ in range(supervisors)]
     conn = db.connect()
@@ -94,7 +93,7 @@ def test_an_outage_longer_than_the_lease_charges_nobody_whoever_is_back_first(
 def test_what_runs_is_stopped_before_its_lease_passes_to_others(
     db: Database, service: Start, proxy: Proxy, how: str
 ) -> None:
-    """A refusal from this very machine comes without the loop turning once: no fence was ever put up then."""
+    """A connection to the same machine is refused without a turn of the event loop. Fencing must still happen."""
     lease_s = 6.0
     settings: dict[str, Any] = {
         "handlers": MODULES, "processes": 1, "concurrency": 2, "lease_s": lease_s, "retry_base_s": 0.1
@@ -106,7 +105,7 @@ def test_what_runs_is_stopped_before_its_lease_passes_to_others(
     if how == "silent":
         proxy.freeze()
     else:
-        proxy.close()  # nobody listens there any more
+        proxy.close()  # the port is closed now
     db.wait_for(STARTED, 2, 4 * lease_s)
     notes = [row[0] for row in db.rows("select note from effects where job_id = %s order by at", [job])]
     assert notes == ["start", "stopped", "start"], "the first run had ended before the second began"

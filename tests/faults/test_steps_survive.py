@@ -13,7 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import psycopg
@@ -22,6 +22,7 @@ import pytest
 from supervisor import enqueue_many
 from supervisor import signal as send_signal
 from supervisor.model.new_job import NewJob
+from tests.support import proc
 from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.service import Service
@@ -31,21 +32,25 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 JOBS, KILLS, RESTARTS = (1_000, 300, 5) if FULL else (25, 8, 1)
+WORKERS = 4 if FULL else 2
 CALLS = 6  # of steps that write to `ran`, for each job and the one that it gathers
 CHARGES, CHARGE_KILLS = (10_000, 200) if FULL else (100, 5)
 SEED = int(os.environ.get("TEST_SEED", "7"))
 
 
-def start(service: Start, **options: Any) -> Service:
+def start(service: Start, die_at_effect: int, **env: str) -> Service:
+    """The few random kills of the short form may all miss the steps, so there one more death is aimed at a step."""
+    if not FULL:
+        env["DIE_AT_EFFECT"] = str(die_at_effect)
     return service(
-        handlers="tests.support.survivor_handlers", processes=4, concurrency=10, restart_budget=10_000,
-        retry_base_s=0.01, keep_payload=True, **options,
+        handlers="tests.support.survivor_handlers", processes=WORKERS, concurrency=10, restart_budget=10_000,
+        retry_base_s=0.01, keep_payload=True, env=env,
     )  # fmt: skip
 
 
 def kill_one(service: Service, rng: random.Random) -> None:
     """Kill a random worker that is ready."""
-    os.kill(rng.choice(wait_until(service.worker_pids, 30, "a worker is ready")), signal.SIGKILL)
+    proc.kill(rng.choice(wait_until(service.worker_pids, 30, "a worker is ready")), signal.SIGKILL)
 
 
 class Orders:
@@ -68,17 +73,13 @@ class Orders:
 
     def _send(self) -> None:
         """Send the signals, in another order: some before their job waits, some long after."""
-        for number in self._order:
-            while not self._sent(number):
-                time.sleep(0.05)
-
-    def _sent(self, number: int) -> bool:
-        try:
-            with psycopg.connect(self._db.conninfo, autocommit=True) as conn:
-                send_signal(conn, f"{self._name} {number}", number)
-        except psycopg.OperationalError:  # the database restarts
-            return False
-        return True
+        while self._order:
+            with suppress(psycopg.OperationalError), psycopg.connect(self._db.conninfo, autocommit=True) as conn:
+                while self._order:
+                    send_signal(conn, f"{self._name} {self._order[-1]}", self._order[-1])
+                    self._order.pop()
+                    time.sleep(0.02 if FULL else 0.08)
+            time.sleep(0.05)  # the database restarts
 
     def wait(self, deadline_s: float) -> None:
         """Wait until none is left."""
@@ -86,7 +87,7 @@ class Orders:
         self._db.wait_for("select count(*) from supervisor.job", 0, deadline_s)
 
     def left(self) -> list[Any]:
-        """What they have left in the database, without ids and times."""
+        """The rows that these jobs have left, without ids and times."""
         found = self._db.rows(
             """
             select j.payload ->> 'number', j.status::text, r.value,
@@ -110,7 +111,7 @@ class Orders:
 @pytest.mark.timeout(1800 if FULL else 150)
 def test_finished_steps_never_run_again(db: Database, server: Server, service: Start) -> None:
     db.execute(TABLES)
-    one = start(service)
+    one = start(service, JOBS * CALLS + 1)
     rng = random.Random(SEED)
     calm = Orders(db, "calm", rng)
     calm.wait(300)
@@ -196,7 +197,7 @@ def open_bank() -> Iterator[tuple[Bank, int]]:
 def test_a_bank_charges_once_if_the_step_can_find_its_charge(db: Database, service: Start, kind: str) -> None:
     rng = random.Random(SEED)
     with open_bank() as (bank, port):
-        one = start(service, env={"BANK_PORT": str(port)})
+        one = start(service, CHARGES // 2, BANK_PORT=str(port))
         jobs = enqueue_many(db.connect(), [NewJob(kind)] * CHARGES)
         for kill in range(CHARGE_KILLS):
             wanted = CHARGES * kill // CHARGE_KILLS

@@ -35,7 +35,7 @@ def nobody_sweeps(db: Database) -> Iterator[None]:
 
 
 def test_jobs_of_a_claim_whose_answer_was_lost(db: Database, service: Start, proxy: Proxy, nobody_sweeps: None) -> None:
-    """Once 13 jobs were left running after exit code 0."""
+    """The worker never learns of these 13 jobs. None of them may be `running` after exit code 0."""
     one = service(processes=1, concurrency=13, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")
     enqueue_many(db.connect(), [NewJob("t.effect")] * 13)
@@ -70,7 +70,7 @@ def test_jobs_of_a_claim_that_was_under_way_when_its_worker_was_killed(
 def test_a_database_that_does_not_take_them_back_shows_in_the_exit_code(
     db: Database, service: Start, proxy: Proxy
 ) -> None:
-    """It is said with what happens to the jobs."""
+    """The log explains what happens to the jobs."""
     one = service(processes=1, concurrency=4, drain_timeout_s=1, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")
     enqueue_many(db.connect(), [NewJob("t.effect")] * 4)

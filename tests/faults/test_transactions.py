@@ -14,7 +14,7 @@ from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
 WRITERS = 4
-ORDERS_EACH = 150 if FULL else 60
+ORDERS_EACH = 150 if FULL else 30
 
 
 @pytest.mark.timeout(150)

@@ -1,4 +1,4 @@
-"""What a plain handler waits for inside the service ends with its job's time: its process is not killed for it."""
+"""A plain handler's waits inside the service end at the job's timeout, so its worker is not killed."""
 
 import asyncio
 import itertools
@@ -48,7 +48,7 @@ async def test_the_wait_for_a_connection_is_a_time_out(db: Database) -> None:
 
 
 async def test_a_wait_for_the_server_is_a_time_out(db: Database) -> None:
-    """It ends before `kill_after` has passed: the process, and what runs beside it, go on."""
+    """The wait ends before `kill_after`, so the worker and its other jobs go on."""
     locker = db.connect(autocommit=False)
     locker.execute("lock table effects")
     async with worker(db.conninfo) as one:
@@ -60,7 +60,7 @@ async def test_a_wait_for_the_server_is_a_time_out(db: Database) -> None:
 
 @pytest.mark.parametrize("kind", ["async", "plain"])
 async def test_a_pool_is_back_as_soon_as_the_database_is(kind: str, db: Database, proxy: Proxy) -> None:
-    """Its pauses between tries doubled with the length of the outage, and handlers failed for as long again."""
+    """The pauses between attempts to connect must not grow with the length of the outage."""
     pools = HandlerPools(proxy.conninfo, name="t", size=2, timeout_s=60, connect_timeout_s=5)
     refused = itertools.count()
     tries = 0

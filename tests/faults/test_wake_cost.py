@@ -19,7 +19,7 @@ CLIENTS = 64 if FULL else 16
 SLICE_S, SLICES = (10, 6) if FULL else (1, 1)
 FLOOD_S = 60 if FULL else 3
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
-WRITE = "begin; insert into orders default values; select supervisor.enqueue('t.noop'); commit;"
+WRITE = "supervisor.enqueue('t.noop')"
 
 
 @pytest.fixture
@@ -30,8 +30,10 @@ def orders(db: Database) -> None:
 def test_notifications_stay_few_however_many_enqueue(
     db: Database, server: Server, service: Start, orders: None
 ) -> None:
-    """Each commit once notified as long as some worker was idle now and then: thousands a second, one after the other
-    under the server's one lock for them. Now they are few, jobs start all the same, and come promptly afterwards."""
+    """Commits that notify wait for one lock of the server, so a flood must send few notifications.
+
+    The jobs of the flood still run, and a job after it starts promptly.
+    """
     one = service(processes=2, poll_every_s=60)
     with Ear(db) as ear:
         rate = commits_per_s(server, db, WRITE, CLIENTS, FLOOD_S)

@@ -12,6 +12,7 @@ import pytest
 from tests.support.brokers import Broker, Kafka, Nats, Rabbit
 from tests.support.database import Database
 from tests.support.relay import Role
+from tests.support.servers import place
 
 ROLES = pytest.StashKey[list[Role]]()
 _numbers = itertools.count(1)
@@ -27,7 +28,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.fixture(scope="session")
 def brokers_dir() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="pgsv-brokers-", dir="/tmp", ignore_cleanup_errors=True) as made:
+    with tempfile.TemporaryDirectory(prefix="pgsv-brokers-", dir=place(), ignore_cleanup_errors=True) as made:
         yield Path(made)
 
 

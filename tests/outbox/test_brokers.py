@@ -9,7 +9,8 @@ from supervisor import NewEvent, publish, publish_many
 from tests.support.arrivals import ground
 from tests.support.brokers import Broker, Kafka, Rabbit
 from tests.support.database import Database
-from tests.support.relay import Role
+from tests.support.relay import SHORT_CONNECTS, Role
+from tests.support.sizes import FULL
 
 Starter = Callable[..., Role]
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -46,7 +47,9 @@ async def test_an_outage_parks_nothing_and_everything_arrives_in_order(
     place = ground(broker, name)
     await place.open()
     conn = db.connect()
-    relay = role("relay", outbox_url=place.url, outbox_max_attempts=1, publish_timeout_s=5)
+    relay = role(
+        "relay", outbox_url=place.url, outbox_max_attempts=1, publish_timeout_s=5 if FULL else 2, env=SHORT_CONNECTS
+    )
     publish(conn, place.topic, {"n": -1}, key="k")
     db.wait_for("select count(*)::int from supervisor.outbox", 0, 30)
     broker.stop(signal.SIGKILL)

@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 async def test_a_service_relays_and_consumes_beside_its_workers(
     db: Database, nats: Nats, name: str, service: Callable[..., Service]
 ) -> None:
-    """From the outbox through the broker to a handler of the same service; the relay's death costs nothing."""
+    """An event goes through the broker to a handler of the same service. The relay's death loses no event."""
     place = ground(nats, name)
     await place.open()
     settings: dict[str, Any] = {

@@ -34,7 +34,7 @@ async def write(db: Database, topic: str, seconds: float) -> list[str]:
         while time.monotonic() < until:
             one = await publish(conn, topic, {"n": len(made)}, key=f"k{len(made) % 7}" if len(made) % 3 else None)
             made.append(str(one.event_id))
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.01 if FULL else 0.05)
     return made
 
 
@@ -61,11 +61,12 @@ async def test_wrong_clocks_change_nothing_for_relays_and_consumers(
     settings = {"outbox_url": place.url, "outbox_lease_s": 5, "retry_base_s": RETRY_S, "retry_cap_s": RETRY_S}
     page = {"health_port": "auto", "watch_every_s": 0.2}
     relays = [role("relay", env=environment(clock), **settings, **page) for clock in (behind, jumping)]
-    db.wait_for("select array(select count(*) from supervisor.outbox_part group by holder)", [32, 32], 20)
     consumer = role(
         "consume", env=environment(jumping), consume_url=place.url, consume=f"{name}=k", consumer=f"c-{name}", **page
     )
     consumer.wait_event("broker.connected", 40)
+    shares = "select array(select count(*) from supervisor.outbox_part where holder is not null group by holder)"
+    db.wait_for(shares, [32, 32], 40)
     tokens = db.value("select sum(token)::int from supervisor.outbox_part")
 
     writing = asyncio.create_task(write(db, place.topic, SECONDS))

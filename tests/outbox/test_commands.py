@@ -27,7 +27,7 @@ def answer(db: Database, *words: str) -> dict[str, Any]:
 
 
 def park(db: Database, count: int) -> list[int]:
-    """As refused events, without a relay."""
+    """Park events as if a broker had refused them, without a relay."""
     made = publish_many(db.connect(), [NewEvent("a" if n % 2 else "b", {"n": n}, key="k") for n in range(count)])
     db.execute(
         "with gone as (delete from supervisor.outbox returning *) insert into supervisor.outbox_parked"

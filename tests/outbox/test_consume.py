@@ -12,7 +12,7 @@ from supervisor.outbox.consumer import matches
 from tests.support.arrivals import ground
 from tests.support.brokers import Broker, Kafka, Nats, Rabbit
 from tests.support.database import Database
-from tests.support.relay import Role
+from tests.support.relay import Role, impatient
 
 Starter = Callable[..., Role]
 
@@ -28,13 +28,14 @@ async def test_each_event_becomes_one_job_though_the_consumer_is_killed(
     publish_many(conn, [NewEvent(place.topic, {"n": n}) for n in range(400)])
     role("relay", outbox_url=place.url)
     settings = {"consume_url": place.url, "consume": f"{place.topic}=order.created", "consumer": f"c-{name}"}
-    first = role("consume", **settings, outbox_batch=20)
+    soon = impatient({"brokers.nats_subscriber._ACK_WAIT_S": 2.0})  # until NATS delivers a message again
+    first = role("consume", **settings, outbox_batch=20, env=soon)
     db.wait_for("select count(*) > 50 from supervisor.job", True, 40)
     if isinstance(broker, Kafka):
         first.stop()  # a member that dies is in the group for as long as its session, and with this server for good
     else:
         first.kill9()
-    second = role("consume", **settings)
+    second = role("consume", **settings, env=soon)
     second.wait_event("broker.connected", 30)
     db.wait_for("select count(*)::int from supervisor.job", 401, 60)
     assert db.value("select count(distinct payload ->> 'n')::int from supervisor.job") == 401
@@ -68,7 +69,7 @@ async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, nam
 async def test_two_producers_may_both_count_their_events_from_one(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
-    """CloudEvents: an event is known by its source and its id together. The second one was lost."""
+    """In CloudEvents, the source and the id together identify an event."""
     client = await nats_client.connect(nats.url)
     js = client.jetstream()
     await js.add_stream(name=name, subjects=[name])
@@ -126,7 +127,7 @@ async def test_poison_is_parked_and_not_delivered_again(db: Database, nats: Nats
 
 
 async def test_poison_that_comes_alone_is_parked_too(db: Database, nats: Nats, name: str, role: Starter) -> None:
-    """What only the database refuses, as a constraint of one's own does."""
+    """Only the database refuses this event, because of a constraint that the user has added."""
     db.execute("alter table supervisor.job add constraint no_nine check (payload ->> 'n' <> '9')")
     client = await nats_client.connect(nats.url)
     js = client.jetstream()

@@ -11,6 +11,7 @@ from pathlib import Path
 import nats as nats_client
 import pytest
 
+from tests.support import warm
 from tests.support.brokers import Nats
 from tests.support.database import Database
 from tests.support.relay import REPO
@@ -34,7 +35,7 @@ def started(script: str, env: dict[str, str], place: Path) -> subprocess.Popen[b
     assert len(given) + 1 + len(command) == len(words), words
     variables = {name: os.path.expandvars(value) for name, value in given.items()}
     with (place / f"{command[0]}.log").open("wb") as out:
-        return subprocess.Popen(
+        return warm.Popen(
             [sys.executable, "-m", "supervisor", *command], env={**env, **variables}, cwd=place, stderr=out, stdout=out
         )
 

@@ -14,6 +14,7 @@ from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers.kafka import KafkaPublisher, KafkaSubscriber, _delivery
 from supervisor.outbox.driver import Address
 from supervisor.outbox.event import Event
+from tests.support import warm
 from tests.support.arrivals import KafkaGround
 from tests.support.brokers import Kafka
 
@@ -35,7 +36,7 @@ async def records(place: KafkaGround) -> list[ConsumerRecord]:
 async def test_a_key_goes_to_the_partition_of_javas_clients_where_that_is_asked_for(
     kafka_server: Kafka, name: str
 ) -> None:
-    """And each record has the time at which it was sent: an event that waited for long is not deleted at once."""
+    """Each record also has the time at which it was sent, so Kafka does not delete a delayed event at once."""
     kafka_server.start()
     place = KafkaGround(kafka_server, name)
     await place.open()
@@ -67,13 +68,13 @@ asyncio.run(run())
 
 
 async def test_a_member_joins_in_one_go_though_another_has_just_died(caplog: pytest.LogCaptureFixture) -> None:
-    """The group answers when the dead one's session is over. Asked anew before that, it begins from the start."""
+    """The group answers when the dead member's session ends. A client that asks again earlier restarts the wait."""
     cluster = Producer({"test.mock.num.brokers": 1}, logger=logging.getLogger("librdkafka"))  # librdkafka's own mock
     [node] = cluster.list_topics(timeout=10).brokers.values()
     cluster.produce("orders", b"{}")
     cluster.flush(10)
     url = f"kafka://{node.host}:{node.port}"
-    with subprocess.Popen([sys.executable, "-c", MEMBER, url], stdout=subprocess.PIPE, text=True) as member:
+    with warm.Popen([sys.executable, "-c", MEMBER, url], stdout=subprocess.PIPE, text=True) as member:
         assert member.stdout is not None
         assert member.stdout.readline() == "1\n"
         member.kill()

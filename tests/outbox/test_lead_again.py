@@ -1,4 +1,4 @@
-"""A relay that loses its parts and leads them again: what was sent before says nothing about the new lead.
+"""A relay that loses its parts and leads them again: late answers of the broker must not break the order of a key.
 
 The relay and the database are real; the broker answers when the test says so.
 """

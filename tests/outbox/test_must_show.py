@@ -34,7 +34,7 @@ async def write(db: Database, number: int, until: float, committed: dict[str, tu
     async with await db.aconnect(autocommit=False) as conn:
         while time.monotonic() < until:
             key = f"k{rng.randrange(KEYS)}" if rng.random() < 0.5 else None
-            # Nobody waits in line for a key for longer than the run: what is locked is held for a moment only.
+            # A key is locked only briefly, so that no writer waits for it beyond the end of the run.
             hold = rng.uniform(0, HOLD_S) if key is None else rng.uniform(0, 0.05)
             if key is not None:
                 await conn.execute("select pg_advisory_xact_lock(hashtext(%s))", [key])
@@ -142,7 +142,7 @@ async def test_without_a_death_nothing_is_published_twice(db: Database, nats: Na
 async def test_an_event_of_a_transaction_that_was_open_for_long_is_found_promptly(
     db: Database, nats: Nats, role: Callable[..., Role]
 ) -> None:
-    """Its id lies below everything that was published since; an old snapshot keeps all of that in the table."""
+    """The event's id is below those of all events sent since. An old snapshot keeps their rows in the table."""
     place = NatsGround(nats, db.name)
     await place.open()
     role("relay", outbox_url=place.url).wait_event("broker.connected")
@@ -152,7 +152,8 @@ async def test_an_event_of_a_transaction_that_was_open_for_long_is_found_promptl
     slow = db.connect(autocommit=False)
     publish(slow, db.name, {})
     for _ in range(10):
-        db.execute("select count(*) from generate_series(1, 500), supervisor.publish(%s, '{}')", [db.name])
+        # Events without a key are spread evenly, so each round moves the position in all 64 parts.
+        db.execute("select supervisor.publish(%s, '{}') from generate_series(1, %s)", [db.name, 500 if FULL else 64])
         db.wait_for("select count(*)::int from supervisor.outbox", 0, 20)
     slow.commit()
     began = time.monotonic()

@@ -22,7 +22,7 @@ from supervisor.outbox.driver import Address, Delivery
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
 from tests.support.brokers import Nats, program
 from tests.support.database import Database
-from tests.support.relay import Role
+from tests.support.relay import Role, impatient
 
 Starter = Callable[..., Role]
 JOBS = "select count(*)::int from supervisor.job"
@@ -70,7 +70,8 @@ async def test_messages_of_a_stream_that_is_made_again_are_new(
     async with connected(nats.url) as client:
         js = client.jetstream()
         await js.add_stream(name=name, subjects=[name])
-        role("consume", consume_url=nats.url, consume=f"{name}=k").wait_event("broker.connected")
+        soon = impatient({"brokers.nats_subscriber._LOOK_S": 1.0})
+        role("consume", consume_url=nats.url, consume=f"{name}=k", env=soon).wait_event("broker.connected")
         for life in range(2):
             for number in range(3):
                 await js.publish(name, json.dumps({"life": life, "n": number}).encode())
@@ -80,7 +81,7 @@ async def test_messages_of_a_stream_that_is_made_again_are_new(
 
 
 async def test_a_deleted_consumer_is_made_again(nats: Nats, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Older servers say nothing to who pulls from one that is gone."""
+    """Older servers do not answer a pull from a deleted consumer."""
     monkeypatch.setattr(nats_subscriber, "_LOOK_S", 0.2)
     subscriber = NatsSubscriber(Address.parse(nats.url, "URL"), [name], "c")
     async with connected(nats.url) as client:
@@ -100,7 +101,7 @@ async def test_a_deleted_consumer_is_made_again(nats: Nats, name: str, monkeypat
 async def test_a_topic_is_consumed_from_all_streams_that_take_it(
     nats: Nats, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From those that are made later too; a topic that no stream takes is told of and holds up nothing."""
+    """This includes streams that are created later. A topic without a stream is reported and blocks no other."""
     monkeypatch.setattr(nats_subscriber, "_LOOK_S", 0.2)
     subscriber = NatsSubscriber(Address.parse(nats.url, "URL"), [f"{name}.>", f"none-{name}"], "c")
     async with connected(nats.url) as client:
@@ -133,7 +134,7 @@ async def test_a_topic_without_events_does_not_hold_up_a_busy_one(nats: Nats, na
 
 
 async def test_attributes_are_encoded_in_headers_where_that_is_asked_for(nats: Nats, name: str) -> None:
-    """As the draft of CloudEvents' binding has it; else they are what they are."""
+    """The encoding follows the draft of the CloudEvents binding. Without the option, values are sent unchanged."""
     key = 'Zoë "x" 50% Euro%20'
     async with connected(nats.url) as client:
         await client.jetstream().add_stream(name=name, subjects=[name])
@@ -176,7 +177,7 @@ async def test_tls_connects_where_the_server_offers_it(
     own_nats: Callable[[str], Nats], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key, certificate = tmp_path / "key.pem", tmp_path / "cert.pem"
-    words = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1"
+    words = "req -x509 -newkey ed25519 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1"
     command = [program("openssl", "apt install openssl"), *words.split(), "-keyout", str(key), "-out", str(certificate)]
     subprocess.run(command, check=True, capture_output=True)
     secure = own_nats(
@@ -238,7 +239,7 @@ def test_a_subject_of_the_servers_own_is_no_topic(db: Database, nats: Nats, name
 
 
 async def test_several_may_ask_the_server_the_same_at_one_time(nats: Nats, name: str) -> None:
-    """All but one of the answers were once lost in a KeyError, and an event of each was charged with it."""
+    """Each of several equal requests gets its answer."""
     async with connected(nats.url) as client:
         await client.jetstream().add_stream(name=name, subjects=[name])
     connection = NatsConnection(Address.parse(nats.url, "URL"))

@@ -15,6 +15,7 @@ from opentelemetry.sdk.trace import TracerProvider
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.errors import InvalidEvent, SchemaMissing
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.sizes import FULL
 
@@ -172,7 +173,7 @@ def test_killed_callers_leave_an_event_exactly_where_they_left_a_row(db: Databas
     """B49: SIGKILL at any point between the row and the event, in a nested savepoint, splits neither from the other."""
     rng = random.Random(49)
     for number in range(KILLS):
-        caller = subprocess.Popen(
+        caller = warm.Popen(
             [sys.executable, "-c", _CALLER, db.conninfo, str(number)], stdout=subprocess.PIPE, text=True
         )
         try:
@@ -258,7 +259,7 @@ def test_what_is_published_is_partitioned_by_day_and_goes_by_age(db: Database) -
 
 
 def test_an_event_carries_the_trace_of_its_publisher(db: Database) -> None:
-    """What the caller names itself is left as it is; without a trace nothing is added."""
+    """A traceparent that the caller gives is kept. Outside a trace, no header is added."""
     conn = db.connect()
     tracer = TracerProvider().get_tracer("test")
     with tracer.start_as_current_span("order") as span:

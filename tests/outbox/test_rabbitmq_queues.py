@@ -40,7 +40,7 @@ def rabbit(rabbit_server: Rabbit) -> Rabbit:
 
 @asynccontextmanager
 async def owner(rabbit: Rabbit) -> AsyncIterator[AbstractChannel]:
-    """A channel of whoever makes the queues and sends to them."""
+    """A channel for creating queues and sending to them."""
     async with await aio_pika.connect(rabbit.url) as connection:
         yield await connection.channel(publisher_confirms=False)
 
@@ -74,7 +74,7 @@ async def test_a_queue_is_consumed_whatever_arguments_its_owner_gave_it(
 async def test_a_queue_that_is_deleted_and_made_again_is_consumed_again(
     db: Database, rabbit: Rabbit, name: str, role: Starter
 ) -> None:
-    """Its owner gives it other arguments. Meanwhile the consumer says that it does not hear it, and hears the other."""
+    """The new queue has other arguments. Meanwhile the consumer reports the missing queue and reads the other one."""
     async with owner(rabbit) as channel:
         other = f"{name}-other"
         consume = f"{name}=k,{other}=k"
@@ -170,7 +170,7 @@ async def test_equal_messages_without_ids_are_a_job_each(
 async def test_a_message_without_an_id_that_was_not_acknowledged_comes_again_under_the_same(
     rabbit: Rabbit, name: str
 ) -> None:
-    """As after a lost connection: the inbox then knows what was stored."""
+    """After a lost connection the id is the same, so the inbox recognises a message that it has stored."""
     async with owner(rabbit) as channel:
         subscriber = RabbitSubscriber(Address.parse(rabbit.url, "URL"), [name], "c")
         await subscriber.connect()

@@ -81,7 +81,7 @@ async def test_a_replayed_event_is_found_at_its_old_place(db: Database) -> None:
 
 
 async def test_a_former_leader_changes_nothing(db: Database) -> None:
-    """Its token matches no more: neither what it confirms nor what it refuses counts."""
+    """The former leader's token no longer matches, so its confirmations and refusals have no effect."""
     async with await db.aconnect() as conn:
         old = await lead(conn, relay=1, lease_s=0.05)
         one = publish(db.connect(), "t", {}, key="k")
@@ -166,7 +166,7 @@ async def test_a_look_costs_the_same_under_an_old_snapshot(db: Database, statist
             db.execute("vacuum analyze supervisor.outbox")
         first = (cost_of_look(db, positions, seen), cost_of_confirming(db, led))
         for _ in range(EVENTS // 2000):
-            publish_many(conn, [NewEvent("t", key=f"k{n}") for n in range(2000)])
+            conn.execute("insert into supervisor.outbox (topic, key) select 't', 'k' || generate_series(0, 1999)")
             seen = await drain()
         scans = "select seq_scan::int from pg_stat_user_tables where relname = 'outbox'"
         before = db.value(scans)

@@ -10,7 +10,8 @@ import nats as nats_client
 from supervisor import NewEvent, publish, publish_many
 from tests.support.brokers import Nats
 from tests.support.database import Database
-from tests.support.relay import Role
+from tests.support.relay import SHORT_CONNECTS, Role
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 Starter = Callable[..., Role]
@@ -112,7 +113,7 @@ async def test_whoever_waited_for_anothers_commit_is_published_after_it(
 
 
 async def test_an_idle_relay_sends_an_event_at_once(db: Database, nats: Nats, name: str, role: Starter) -> None:
-    """It is told: no poll is waited for."""
+    """A notification wakes the relay long before its next poll."""
     await make_stream(nats.url, name)
     role("relay", outbox_url=nats.url, poll_every_s=60, outbox_lease_s=30)
     db.wait_for("select count(*)::int from supervisor.relay where waiting", 1, 15)
@@ -201,7 +202,7 @@ async def test_what_the_broker_refuses_is_that_events_fault(db: Database, nats: 
 async def test_an_outage_of_the_broker_parks_nothing(db: Database, nats: Nats, name: str, role: Starter) -> None:
     await make_stream(nats.url, name)
     conn = db.connect()
-    relay = role("relay", outbox_url=nats.url, outbox_max_attempts=1)
+    relay = role("relay", outbox_url=nats.url, outbox_max_attempts=1, env=SHORT_CONNECTS)
     publish(conn, f"{name}.a", {"n": 0})
     db.wait_for("select count(*)::int from supervisor.outbox", 0, 20)
     nats.stop(signal.SIGKILL)
@@ -217,18 +218,20 @@ async def test_an_outage_of_the_broker_parks_nothing(db: Database, nats: Nats, n
 
 
 async def test_a_broker_that_hangs_charges_no_event(db: Database, nats: Nats, name: str, role: Starter) -> None:
-    """It stops as a whole at full flow, with a batch on its way: connected, and silent for longer than the limit."""
+    """The broker freezes with a batch in flight. It stays connected, and is silent for longer than the timeout."""
     await make_stream(nats.url, name)
-    count = 10_000
-    db.execute(
-        "select count(*) from generate_series(1, %s) as n,"
-        " supervisor.publish(%s, jsonb_build_object('n', n), key => 'k' || n %% 5000)",
-        [count, f"{name}.a"],
+    early = 10_000 if FULL else 2500  # more than the four batches that a relay keeps in memory
+    count = early + 500
+    add = (
+        "select count(*) from generate_series(%s::int, %s::int) as n,"
+        " supervisor.publish(%s, jsonb_build_object('n', n), key => 'k' || n %% 5000)"
     )
+    db.execute(add, [1, early, f"{name}.a"])
     relay = role("relay", outbox_url=nats.url, outbox_max_attempts=1, publish_timeout_s=1)
-    db.wait_for("select count(*) < %s from supervisor.outbox", True, 30, [count - 1000])
+    db.wait_for("select count(*) < %s from supervisor.outbox", True, 30, [early - 1000])
     nats.freeze()
     try:
+        db.execute(add, [early + 1, count, f"{name}.a"])  # a whole batch is left, however late the freeze came
         relay.wait_event("broker.down", 20)
         assert pending(db) > 0, "it was frozen too late to show anything"
     finally:
@@ -243,7 +246,7 @@ async def test_a_relay_may_start_before_its_broker(db: Database, nats: Nats, nam
     await make_stream(nats.url, name)
     nats.stop()
     publish(db.connect(), f"{name}.a")
-    relay = role("relay", outbox_url=nats.url)
+    relay = role("relay", outbox_url=nats.url, env=SHORT_CONNECTS)
     relay.wait_event("broker.unreachable")
     nats.start()
     db.wait_for("select count(*)::int from supervisor.outbox", 0, 20)

@@ -181,7 +181,8 @@ async def test_it_has_the_connections_that_the_manual_counts(
     settings = {"consume_url": nats.url, "consume": f"{name}=order", "consumer": f"c-{name}"}
     for one in (role("relay", outbox_url=nats.url, health_port=page), role("consume", **settings, health_port=page)):
         one.wait_event("broker.connected", 40)
-    publish_many(db.connect(), [NewEvent(name) for _ in range(2000)])
+    events = 2000 if FULL else 1001  # more than two batches
+    publish_many(db.connect(), [NewEvent(name) for _ in range(events)])
     most = {"relay": 0, "consume": 0}
     seen = (
         "select split_part(application_name, ' ', 2), count(*)::int from pg_stat_activity"
@@ -191,9 +192,10 @@ async def test_it_has_the_connections_that_the_manual_counts(
     def done() -> bool:
         for what, count in db.rows(seen):
             most[what] = max(most[what], count)
-        return bool(db.value("select count(*) = 2000 from supervisor.job"))
+        connected = most["relay"] >= relay and most["consume"] >= consumer
+        return connected and db.value("select count(*) from supervisor.job") == events
 
-    wait_until(done, 30, "all are jobs")
+    wait_until(done, 30, "all connections are open, and all events are jobs")
     assert most == {"relay": relay, "consume": consumer}
 
 

@@ -30,15 +30,18 @@ def orders(db: Database) -> None:
 
 
 def write(topic: str, key: str) -> str:
-    return f"begin; insert into orders default values; select supervisor.publish('{topic}', key => {key}); commit;"
+    return f"supervisor.publish('{topic}', key => {key})"
 
 
 @pytest.mark.parametrize("others", ["busy", "idle", "away"])
 async def test_notifications_stay_few_however_many_publish(
     db: Database, server: Server, nats: Nats, name: str, role: Starter, orders: None, others: str
 ) -> None:
-    """Busy: one relay, that sends. Idle: the events have one key, so of three relays two have nothing and would be
-    told of each. Away: there is no broker, so nothing that is told helps."""
+    """Notifications stay few whatever the relays do.
+
+    Busy: one relay sends. Idle: all events have one key, so two of three relays wait for notifications. Away: the
+    broker is down, so the relay cannot send what it finds.
+    """
     await ground(nats, name).open()
     for _ in range(3 if others == "idle" else 1):
         role("relay", outbox_url=nats.url, poll_every_s=60, outbox_lease_s=1)

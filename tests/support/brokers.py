@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,10 +24,17 @@ from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
 DIE_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL")
+_RABBIT: Final = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
+_STARTER: Final = ThreadPoolExecutor(1, "brokers")
+
+
+def _spawn(words: list[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Start a server. The kernel kills it when the thread that started it ends, so that thread must stay."""
+    return _STARTER.submit(lambda: subprocess.Popen([*DIE_WITH_PARENT, *words], **options)).result()
 
 
 def free_port() -> int:
-    """A port that nobody listens on at the moment."""
+    """A port that is free at the moment."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
@@ -42,7 +50,7 @@ def program(name: str, remedy: str) -> str:
 
 
 def answers(port: int) -> bool:
-    """Whether somebody listens on *port*."""
+    """Whether a server listens on *port*."""
     try:
         socket.create_connection(("127.0.0.1", port), timeout=1).close()
     except OSError:
@@ -80,8 +88,8 @@ class Nats:
             f"jetstream {{ store_dir: '{self._dir / 'data'}' }}\n{self._more}"
         )
         with self.log.open("ab") as out:
-            self._process = subprocess.Popen(
-                [*DIE_WITH_PARENT, self._program, "-c", str(config)],
+            self._process = _spawn(
+                [self._program, "-c", str(config)],
                 stdin=subprocess.DEVNULL, stdout=out, stderr=out,
             )  # fmt: skip
         wait_until(lambda: answers(self.port) or self._process is None, 15, "nats-server answers")
@@ -130,17 +138,37 @@ class Rabbit:
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(self.port),
             "RABBITMQ_DIST_PORT": str(free_port()),
-            "RABBITMQ_CONFIG_FILE": str(self._dir / "rabbitmq.conf"),
+            "RABBITMQ_CONFIG_FILE": str(self._dir / "rabbitmq.config"),
             "RABBITMQ_CONF_ENV_FILE": "/dev/null",
             "RABBITMQ_MNESIA_BASE": str(self._dir / "mnesia"),
             "RABBITMQ_LOG_BASE": str(self._dir),
             "RABBITMQ_LOGS": "-",
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(self._dir / "plugins"),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"
-            " -kernel inet_dist_use_interface {127,0,0,1}",
+            **self._quick_start(),
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
             # As under systemd the script becomes the server. Else it waits for it, and the kernel would end the
             # script alone when the tests die.
             "NOTIFY_SOCKET": str(self._dir / "nobody-listens"),
+        }
+
+    def _quick_start(self) -> dict[str, str]:
+        """Variables that halve the cost of a start.
+
+        Without them the server inspects all disabled plugins, and searches a hundred directories for each module.
+        """
+        shipped = _RABBIT.resolve().parents[1] / "plugins"
+        found = {
+            "core": list(shipped.glob("rabbit-*")),
+            "modules": [*Path("/usr/lib/erlang/lib").glob("*/ebin/*.beam"), *shipped.glob("*/ebin/*.beam")],
+        }
+        for directory, paths in found.items():
+            (self._dir / directory).mkdir()
+            for name, path in {path.name: path for path in paths}.items():
+                (self._dir / directory / name).symlink_to(path)
+        return {
+            "RABBITMQ_PLUGINS_DIR": str(self._dir / "core"),
+            "RABBITMQ_SERVER_CODE_PATH": str(self._dir / "modules"),
+            "RABBITMQ_SERVER_ERL_ARGS": "+P 32768 +S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none +sbwtdcpu none +sbwtdio none",
         }
 
     @property
@@ -150,9 +178,9 @@ class Rabbit:
     def start(self) -> None:
         if self._process is not None and self._process.poll() is None:
             return
-        (self._dir / "rabbitmq.conf").write_text(
-            f"max_message_size = {self.max_message_size}\nvm_memory_high_watermark.absolute = 1GB\n"
-            "disk_free_limit.absolute = 50MB\n"
+        (self._dir / "rabbitmq.config").write_text(
+            f"[{{rabbit, [{{max_message_size, {self.max_message_size}}}, {{disk_free_limit, 50000000}},"
+            " {vm_memory_high_watermark, {absolute, 1000000000}}]}].\n"
         )
         (self._dir / "plugins").write_text("[].\n")
         with self.log.open("ab") as out:
@@ -160,10 +188,8 @@ class Rabbit:
             quiet["cwd"] = self._dir  # what it leaves when it is killed
             if self._epmd is None or self._epmd.poll() is not None:
                 epmd = shutil.which("epmd") or missing("epmd is missing: apt install erlang-base")
-                self._epmd = subprocess.Popen([*DIE_WITH_PARENT, epmd], **quiet)
-            self._process = subprocess.Popen(
-                [*DIE_WITH_PARENT, "/usr/lib/rabbitmq/bin/rabbitmq-server"], start_new_session=True, **quiet
-            )
+                self._epmd = _spawn([epmd], **quiet)
+            self._process = _spawn([str(_RABBIT)], start_new_session=True, **quiet)
         wait_until(lambda: self._speaks() or self._ended(), 60, "rabbitmq-server answers")
         if self._ended():
             pytest.fail(f"rabbitmq-server did not start: {self.log.read_text()[-3000:]}")
@@ -172,7 +198,7 @@ class Rabbit:
         return self._process is None or self._process.poll() is not None
 
     def _speaks(self) -> bool:
-        """It listens a while before it takes connections."""
+        """Whether the server answers in AMQP. Its port opens a while before that."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=2) as sock:
                 sock.sendall(b"AMQP\x00\x00\x09\x01")
@@ -239,9 +265,9 @@ class Kafka:
         if self._process is not None and self._process.poll() is None:
             return
         with self.log.open("ab") as out:
-            self._process = subprocess.Popen(
+            self._process = _spawn(
                 [
-                    *DIE_WITH_PARENT, str(self._program), "broker", "--storage-engine", "memory://tansu/",
+                    str(self._program), "broker", "--storage-engine", "memory://tansu/",
                     "--listener-url", f"tcp://127.0.0.1:{self._cable.target_port}",
                     "--advertised-listener-url", f"tcp://127.0.0.1:{self.port}",
                 ],

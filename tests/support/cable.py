@@ -31,7 +31,7 @@ class Cable:
         self._socket.close()
 
     def pull(self) -> None:
-        """Reset what is connected; whoever connects is reset at once."""
+        """Reset all connections, and each new one until `put_back`."""
 
         async def pull() -> None:
             self._pulled = True

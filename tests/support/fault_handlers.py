@@ -13,7 +13,7 @@ MODULES = "tests.support.handlers,tests.support.fault_handlers"
 
 @handler("f.slow")
 async def slow(job: Job, seconds: float) -> None:
-    """Note how it ended: done, or stopped by whoever cancelled it."""
+    """Record whether the run was done or cancelled."""
     record(job, "start")
     try:
         await asyncio.sleep(seconds)

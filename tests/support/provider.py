@@ -1,7 +1,7 @@
 """A provider on loopback that can be away, and handlers that need it.
 
     with Provider() as provider:          its address goes to the service as PROVIDER_URL
-        provider.away = True              connections are refused, as by a host without the server
+        provider.leave()                  connections are refused, as by a host without the server
 
 It counts the calls that it served, by the second, so a test sees the rate.
 """
@@ -24,22 +24,9 @@ class Provider:
     """Answers each request at once, or refuses connections."""
 
     def __init__(self) -> None:
-        self._listener = self._listen(0)
-        self.port = self._listener.getsockname()[1]
+        self.port = 0
         self.served: Counter[int] = Counter()
         """How many requests it has served in each tenth of a second (monotonic)."""
-        self._away = threading.Event()
-        self._closed = False
-        self._thread = threading.Thread(target=self._serve)
-
-    @staticmethod
-    def _listen(port: int) -> socket.socket:
-        made = socket.socket()
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind(("127.0.0.1", port))
-        made.listen(128)
-        made.settimeout(0.05)
-        return made
 
     @property
     def url(self) -> str:
@@ -47,25 +34,24 @@ class Provider:
 
     def leave(self) -> None:
         """Refuse connections from now on."""
-        self._away.set()
-        while self._listener.fileno() >= 0:
-            time.sleep(0.005)
+        if self._thread.is_alive():
+            self._listener.shutdown(socket.SHUT_RDWR)  # this ends the wait in `accept`
+            self._thread.join()
+        self._listener.close()
 
     def come_back(self) -> None:
         """Serve again."""
-        self._listener = self._listen(self.port)
-        self._away.clear()
+        self._listener = socket.create_server(("127.0.0.1", self.port), backlog=128)
+        self.port = self._listener.getsockname()[1]
+        self._thread = threading.Thread(target=self._serve)
+        self._thread.start()
 
     def _serve(self) -> None:
-        while not self._closed:
-            if self._away.is_set():
-                self._listener.close()
-                time.sleep(0.005)
-                continue
+        while True:
             try:
                 conn, _ = self._listener.accept()
-            except (TimeoutError, OSError):
-                continue
+            except OSError:
+                return
             with conn:
                 try:
                     conn.settimeout(1.0)
@@ -76,13 +62,11 @@ class Provider:
             self.served[int(time.monotonic() * 10)] += 1
 
     def __enter__(self) -> Self:
-        self._thread.start()
+        self.come_back()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._closed = True
-        self._thread.join()
-        self._listener.close()
+        self.leave()
 
 
 def _call() -> None:
@@ -98,7 +82,7 @@ def charge(number: int) -> None:
 
 @handler("p.told", max_attempts=3)
 def told(number: int) -> None:
-    """It says so itself, and declares nothing."""
+    """Raise Unavailable without declaring a need."""
     try:
         _call()
     except OSError as error:

@@ -2,7 +2,7 @@
 
     service --> Proxy (a thread with its own loop) --> server
 
-    freeze, thaw     nothing passes in either direction, nobody is told: a blackhole, or a stopped machine
+    freeze, thaw     nothing passes in either direction, without an error: a blackhole, or a stopped machine
     strand           the same, for good, for the connections there are now; new ones work: a half-open connection
     cut, refuse      connections are reset; new ones are refused, or every nth is
     delay_s          each chunk waits so long
@@ -11,7 +11,7 @@
 The client's side is read as protocol frames, so that `lose` knows which statement is being sent, prepared
 or not: its SQL is remembered by name.
 
-Always true: an answer is lost only after the server has said ReadyForQuery: what autocommits is committed.
+Always true: an answer is lost only after the server has sent ReadyForQuery: what autocommits is committed.
 Frames of TLS cannot be read: `conninfo` asks for none.
 """
 

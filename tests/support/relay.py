@@ -19,6 +19,15 @@ from tests.support.waiting import wait_until
 REPO = Path(__file__).resolve().parents[2]
 
 
+def impatient(limits: Mapping[str, float]) -> dict[str, str]:
+    """An environment that shortens these limits of `supervisor.outbox`. It has no effect at full size."""
+    return {warm.PATIENCE: json.dumps({f"supervisor.outbox.{name}": seconds for name, seconds in limits.items()})}
+
+
+SHORT_CONNECTS = impatient({"sender._CONNECT_S": 2.0, "brokers.kafka._CONNECT_S": 1.5})
+"""Clients retry a refused connection by themselves, so a relay reports an outage only after these limits."""
+
+
 class Role:
     """`supervisor relay` or `supervisor consume` with settings; its log as events.
 
@@ -59,7 +68,7 @@ class Role:
     def events(self, name: str | None = None) -> list[dict[str, Any]]:
         """The log's events, or those of one name."""
         found = []
-        for line in self.log.read_text(errors="replace").splitlines():
+        for line in self.log.read_text(errors="replace").split("\n")[:-1]:  # the last line may be incomplete
             if line.startswith("{"):
                 event: dict[str, Any] = json.loads(line)
                 if name is None or event.get("event") == name:

@@ -17,6 +17,7 @@ from typing import Any, Final, Self
 
 import psycopg
 
+from tests.support import once
 from tests.support.servers import _as_user, _clean_env, _free_port, _programs, place
 from tests.support.waiting import wait_until
 
@@ -44,7 +45,7 @@ class Replicas:
 
     @property
     def address(self) -> str:
-        """Both servers, and no word of what is asked of them: a service adds by itself that it needs to write."""
+        """Both servers, without target_session_attrs: the service must find the writable one by itself."""
         hosts = ",".join(f"127.0.0.1:{port}" for port in self.ports)
         return f"postgresql://postgres@{hosts}/{DBNAME}?connect_timeout=2"
 
@@ -103,7 +104,15 @@ class Replicas:
         if self._account:
             shutil.chown(self.base, self._account.uid, self._account.gid)
         data = self.base / "data0"
-        self._run("initdb", "-D", str(data), "-U", "postgres", "--auth=trust", "--no-sync", "--locale=C")
+
+        def initdb(keep_in: Path) -> None:
+            options = ("--auth=trust", "--no-sync", "--locale=C", "--wal-segsize=1")
+            self._run("initdb", "-D", str(data), "-U", "postgres", *options)
+            subprocess.run(["cp", "-a", data, keep_in], check=True)
+
+        pristine = once.made("primary", initdb)
+        if not data.exists():
+            subprocess.run(["cp", "-a", pristine / data.name, data], check=True)
         with (data / "postgresql.conf").open("a") as file:
             file.write(f"{_CONFIG}port = {self.ports[0]}\n")
         self._serve(0)
@@ -117,16 +126,17 @@ class Replicas:
                 30,
                 "the standby follows",
             )
-            conn.execute(f"create database {DBNAME}")
+            conn.execute(f"create database {DBNAME} strategy file_copy")
 
     def _follow(self, number: int, *, leader: int, name: str) -> None:
-        """Make server *number* anew, as a standby of the other."""
+        """Create server *number* as a standby of the other."""
         with self.connect(leader, "postgres") as conn:
             conn.execute("set synchronous_commit = local")
             conn.execute("select pg_create_physical_replication_slot(%s)", [name])
         data = self.base / f"data{number}"
         self._run(
             "pg_basebackup", "-D", str(data), "-R", "-X", "stream", "-S", name, "-c", "fast",
+            "--no-sync", "--no-manifest",
             "-d", f"host=127.0.0.1 port={self.ports[leader]} user=postgres application_name={name}",
         )  # fmt: skip
         with (data / "postgresql.conf").open("a") as file:

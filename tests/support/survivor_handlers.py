@@ -6,6 +6,7 @@ the run that was stored, and a later row of the same step means that a stored st
 
 import json
 import os
+import signal as signals
 import socket
 import threading
 import time
@@ -22,7 +23,24 @@ create table ran (id bigint generated always as identity, call uuid primary key,
 create table ledger (job_id bigint, account text, amount int);
 """
 _AWAY_S: Final = 30.0
-_local = threading.local()
+_connecting = threading.Lock()
+_connections: dict[int, psycopg.Connection[Any]] = {}
+
+
+def _connection() -> psycopg.Connection[Any]:
+    """The connection that the threads of this process share."""
+    with _connecting:
+        conn = _connections.get(os.getpid())
+        if conn is None or conn.closed:
+            conn = _connections[os.getpid()] = psycopg.connect(os.environ["EFFECTS_DATABASE_URL"], autocommit=True)
+        return conn
+
+
+def _after_effect(number: int) -> None:
+    """Linger between a step's effect and its storing, where a kill matters. Die there at the effect DIE_AT_EFFECT."""
+    if str(number) == os.environ.get("DIE_AT_EFFECT"):
+        os.kill(os.getpid(), signals.SIGKILL)
+    time.sleep(0.02)
 
 
 def part(job: Job, name: str, number: int) -> dict[str, int]:
@@ -30,19 +48,16 @@ def part(job: Job, name: str, number: int) -> dict[str, int]:
     call, began = uuid.uuid4(), time.monotonic()
     while True:
         try:
-            if getattr(_local, "pid", None) != os.getpid() or _local.conn.closed:
-                _local.conn = psycopg.connect(os.environ["EFFECTS_DATABASE_URL"], autocommit=True)
-                _local.pid = os.getpid()
-            row = _local.conn.execute(
+            [row] = _connection().execute(
                 "insert into ran (call, job_id, name) values (%s, %s, %s)"
                 " on conflict (call) do update set name = excluded.name returning id",
                 [call, job.id, name],
-            ).fetchone()
+            )
+            _after_effect(row[0])
             return {"ran": row[0], "value": number * len(name)}
         except psycopg.OperationalError:
             if time.monotonic() - began > _AWAY_S:
                 raise
-            _local.pid = None
             time.sleep(0.05)
 
 
@@ -99,6 +114,7 @@ def _ask(**question: Any) -> Any:
 
 def charge(job: Job) -> int:
     number: int = _ask(charge=job.step_key("charge"))
+    _after_effect(number)
     return number
 
 

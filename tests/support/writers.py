@@ -1,4 +1,4 @@
-"""Many who commit at once, and how many notifications that makes."""
+"""Many clients that commit at once, and a count of the notifications that they cause."""
 
 import re
 import subprocess
@@ -20,7 +20,7 @@ FLOOD_PER_S: Final = 1000
 
 
 class Ear(threading.Thread):
-    """Counts what the server sends to whoever listens, by the second of its arrival.
+    """Counts the notifications on a channel, by the second of their arrival.
 
     Args:
         channel: of supervisors; relays listen to "supervisor.outbox".
@@ -51,16 +51,23 @@ class Ear(threading.Thread):
             second += 1
 
 
-def commits_per_s(server: Server, db: Database, write: str, clients: int, seconds: int) -> float:
-    """Let so many clients of pgbench commit *write*, a script, for so long: as fast as they can at full size only."""
-    pace = [] if FULL else ["--rate", str(FLOOD_PER_S)]
+def commits_per_s(server: Server, db: Database, call: str, clients: int, seconds: int) -> float:
+    """Run pgbench. Each transaction inserts a row into `orders` and evaluates the SQL expression *call*.
+
+    At full size the clients send one statement after the other, as fast as they can, like an application.
+    """
+    if FULL:
+        write, pace = f"begin; insert into orders default values; select {call}; commit;", []
+    else:
+        write = f"with added as (insert into orders default values) select {call};"
+        pace = ["--rate", str(FLOOD_PER_S), "--protocol", "prepared"]
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
         script.write(write)
         script.flush()
         done = subprocess.run(
             [
                 str(server.program("pgbench")), "-n", "-c", str(clients), "-j", "2", "-T", str(seconds), *pace,
-                "-f", script.name, "-d", db.conninfo,
+                "-f", script.name, db.conninfo,
             ],
             capture_output=True, text=True, check=False,
         )  # fmt: skip
