@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager
@@ -248,3 +249,11 @@ async def test_several_may_ask_the_server_the_same_at_one_time(nats: Nats, name:
         assert await asyncio.gather(*(connection.streams(name) for _ in range(5))) == [[name]] * 5
     finally:
         await connection.close()
+
+
+async def test_a_refused_connection_is_reported_as_that_and_not_retried_until_a_time_limit():
+    with socket.socket() as unheard:
+        unheard.bind(("127.0.0.1", 0))
+        connection = NatsConnection(Address.parse(f"nats://127.0.0.1:{unheard.getsockname()[1]}", "URL"))
+        with pytest.raises(BrokerDown, match="refused"):
+            await asyncio.wait_for(connection.connect(), 10)

@@ -71,7 +71,6 @@ class NatsConnection:
         """Connect, and check that JetStream answers, if the user may ask it. Raises BrokerDown."""
         address = self._address
         tls = _Context(ssl.PROTOCOL_TLS_CLIENT)
-        tls.load_default_certs()
 
         def secret(text: str) -> Callable[[], str]:
             """A function that returns *text*. The client calls it just before it sends the login."""
@@ -82,6 +81,13 @@ class NatsConnection:
                 return text
 
             return give
+
+        last_error: Exception | None = None
+
+        async def on_error(error: Exception) -> None:
+            nonlocal last_error
+            last_error = error
+            await self._on_error(error)
 
         options: dict[str, Any] = {}
         if address.password is not None:
@@ -94,10 +100,13 @@ class NatsConnection:
                 [f"{address.scheme}://{host}:{port or _PORT}" for host, port in address.hosts],
                 name=f"pg-supervisor {VERSION}",
                 allow_reconnect=False,
+                # The first connection is retried all the same, by default for two minutes. 0 would mean for ever.
+                max_reconnect_attempts=1,
+                reconnect_time_wait=0,
                 connect_timeout=3,
                 ping_interval=_PING_S,
                 max_outstanding_pings=2,
-                error_cb=self._on_error,  # the call that caused the error fails too, or gets no answer
+                error_cb=on_error,  # the call that caused the error fails too, or gets no answer
                 disconnected_cb=self._lost,
                 closed_cb=self._lost,
                 pending_size=64 << 20,
@@ -106,7 +115,8 @@ class NatsConnection:
             )
         except ERRORS as error:
             await self.close()
-            raise self.down(first_line(error)) from error
+            cause = last_error if isinstance(error, nats.errors.NoServersError) else None
+            raise self.down(first_line(cause or error)) from error
         if address.scheme == "tls" and not tls.used:
             await self.close()
             raise self.down(_NO_TLS)
@@ -200,5 +210,7 @@ class _Context(ssl.SSLContext):
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
         """Note the use; the client calls this at the start of the handshake."""
+        if not self.used:
+            self.load_default_certs()  # only now, because it is slow
         self.used = True
         return super().wrap_bio(*args, **options)
