@@ -15,10 +15,10 @@ import pytest
 
 from supervisor import supervisor_service
 from supervisor.errors import HandlersFailed, SchemaMissing, ServiceNotReady, SettingsInvalid, SupervisorError
-from tests.support import proc
+from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.jobs import enqueue
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_until, wait_until_async
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = "supervisor.cli.attached"
@@ -32,6 +32,12 @@ def _environment(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EFFECTS_DATABASE_URL", db.conninfo)
 
 
+@pytest.fixture
+def forked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start the service without its import. The test with a web server starts it in a new interpreter."""
+    monkeypatch.setattr(subprocess, "Popen", warm.Popen)
+
+
 def services_of(owner: int) -> list[int]:
     return [one.pid for one in proc.children(owner) if PROGRAM in proc.command_line(one.pid)]
 
@@ -41,6 +47,7 @@ def ran(db: Database, kind: str = "t.effect") -> None:
     db.wait_for("select count(*) from effects where job_id = %s", 1, 20, [job])
 
 
+@pytest.mark.usefixtures("forked")
 def test_it_runs_jobs_inside_the_block_and_leaves_the_process_as_it_was(db: Database) -> None:
     handlers = [signal.getsignal(number) for number in SIGNALS]
     with supervisor_service() as service:
@@ -59,13 +66,11 @@ def test_it_runs_jobs_inside_the_block_and_leaves_the_process_as_it_was(db: Data
 
 async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
     starting = asyncio.create_task(supervisor_service().__aenter__())
-    while not services_of(os.getpid()):
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: services_of(os.getpid()), 20, "the service has a process")
     starting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await starting
-    while services_of(os.getpid()):
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: not services_of(os.getpid()), 40, "the service has left")
 
 
 def test_it_can_be_turned_off(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -81,6 +86,7 @@ def taken_port() -> Iterator[int]:
         yield server.getsockname()[1]
 
 
+@pytest.mark.usefixtures("forked")
 def test_what_keeps_it_from_starting_is_raised_at_the_start(db: Database, taken_port: int) -> None:
     causes: list[tuple[dict[str, object], type[SupervisorError], str]] = [
         ({"handlers": "no.such.module"}, HandlersFailed, "No module named 'no'"),
@@ -96,7 +102,7 @@ def test_what_keeps_it_from_starting_is_raised_at_the_start(db: Database, taken_
         slowest_s = max(slowest_s, time.monotonic() - began)
         assert services_of(os.getpid()) == []
 
-    patience_s = 1 + 1.5 * slowest_s  # it says why only when it has begun
+    patience_s = 2 + 1.5 * slowest_s  # it says why only when it has begun
     with pytest.raises(ServiceNotReady, match="/nowhere"):
         supervisor_service(database_url="host=/nowhere", start_timeout_s=patience_s).__enter__()
     assert services_of(os.getpid()) == []

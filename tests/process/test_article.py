@@ -16,7 +16,7 @@ Start = Callable[..., Service]
 
 
 def test_a_failed_job_is_retried_with_the_right_delay(db: Database, service: Start) -> None:
-    """base * 2^attempts, give or take a half, measured by the database between the effects of the attempts."""
+    """The delay is base * 2^attempts, give or take a half. The database's clock measures it."""
     ids = enqueue(db, "t.fail", {"times": 3}, count=20, max_attempts=5)
     service(processes=1, retry_base_s=0.2, retry_cap_s=0.9)
     wait_done(db, 20)
@@ -119,7 +119,7 @@ BAD: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
 def test_a_bad_handler_is_charged_and_nobody_else_is(
     kind: str, payload: dict[str, Any], end: dict[str, Any], db: Database, service: Start
 ) -> None:
-    """One that raises, exits or breaks its process, among many that do not: the service goes on."""
+    """One job among many raises, exits or breaks its process. The service goes on."""
     good = enqueue(db, "t.effect", count=30) + enqueue(db, "t.sleep", {"seconds": 0.2}, count=10)
     [bad] = enqueue(db, kind, payload, max_attempts=2, max_crashes=2, priority=-1)
     good += enqueue(db, "t.effect_sync", count=30)
@@ -149,7 +149,7 @@ def test_a_bad_handler_is_charged_and_nobody_else_is(
 
 
 def test_a_job_that_cannot_even_be_started_fails_alone(db: Database, service: Start) -> None:
-    """Headers that Python's json refuses once ended the worker's exchange: it lived on and took nothing more."""
+    """Python's json refuses the headers of one job. The worker must go on claiming."""
     huge = "1" * 5000
     [bad] = enqueue(db, "t.effect", max_attempts=1)
     db.execute(f"update supervisor.job set headers = '{{\"n\": {huge}}}' where id = %s", [bad])

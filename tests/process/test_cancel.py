@@ -28,8 +28,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
 def test_force_ends_what_does_not_stop_within_grace_and_leaves_its_neighbours_alone(
     db: Database, service: Start
 ) -> None:
-    """A plain handler that never looks: its worker is killed, the job ends cancelled, and neither it nor what ran
-    beside it is charged anything."""
+    """A plain handler ignores the cancellation, so its worker is killed. No job is charged for that."""
     one = service(processes=1, concurrency=5)
     [deaf] = enqueue(db, "t.stubborn_sync", {"seconds": 60})
     neighbours = enqueue(db, "t.sleep", {"seconds": 3.0}, count=2)
@@ -77,7 +76,7 @@ def test_without_force_a_deaf_handler_runs_to_its_end(db: Database, service: Sta
 
 
 def test_a_cancel_that_nobody_heard_of_is_found(db: Database, service: Start) -> None:
-    """Its notification was lost: while none arrive, supervisors ask, and force is kept too."""
+    """Without notifications, supervisors poll for cancellations, and force still works."""
     one = service(processes=1, concurrency=5, wake="false")
     [deaf] = enqueue(db, "t.stubborn_sync", {"seconds": 60})
     [polite] = enqueue(db, "t.sleep", {"seconds": 60})

@@ -1,4 +1,4 @@
-"""Cron in running services: each tick once, whoever dies; what was missed, paused, retired, defined twice.
+"""Cron in running services: each tick fires once despite kills; missed ticks, pauses, two definitions.
 
 Ticks are counted in the database: every job of an entry carries its tick, and the rows of jobs and history
 together are all that were ever added. Entries have seconds, so a test sees many in a short time; they allow all
@@ -32,6 +32,7 @@ QUICK = {
     "handlers": "tests.support.cron_handlers",
     "keep_payload": True,
 }
+ADDED = 3000 if FULL else 2100  # more than two supervisors read in one turn each
 NEVER = "0 0 29 2 *"
 SECOND = timedelta(seconds=1)
 CLAIMS = """
@@ -51,7 +52,7 @@ def entries(**kinds: list[dict[str, Any]]) -> dict[str, str]:
 
 
 def ticks(db: Database, name: str) -> list[datetime]:
-    """The tick of each job that an entry has added, in order; whoever runs them, and whether."""
+    """The tick of each job that an entry has added, in order, whether or not the job has run."""
     found = db.rows(
         "select headers ->> 'tick' from supervisor.jobs where headers ->> 'schedule' = %s order by 1", [name]
     )
@@ -78,7 +79,7 @@ def now(db: Database) -> datetime:
 
 
 def wait_skipped(service: Service, name: str, fired: int) -> None:
-    """Wait until the log tells of an entry's skipped ticks, and that so many of the late ones were fired."""
+    """Wait until the log reports that an entry has skipped ticks and fired *fired* late ones."""
     wait_until(
         lambda: (name, fired) in [(event["name"], event["fired"]) for event in service.events("schedule.skipped")],
         10,
@@ -281,19 +282,20 @@ def test_thousands_of_added_schedules_fire_once_each_and_one_that_fails_holds_up
 ) -> None:
     db.rows(
         "select supervisor.add_schedule('for:' || n, 'k', '0 0 * * *', jsonb_build_object('customer', n))"
-        " from generate_series(1, 3000) n"
+        " from generate_series(1, %s) n",
+        [ADDED],
     )
-    for _ in range(2):
-        service(**QUICK, env=entries(k=[]), name="n")
+    for _ in range(2):  # the jobs are only counted, so the workers serve another queue
+        service(**QUICK, env=entries(k=[]), name="n", queues=None if FULL else "other")
     db.wait_for("select count(*)::int from supervisor.schedule where next_at is null", 0, 20)
     bad = '{"queue": 5.5, "priority": "x"}'
     db.execute("update supervisor.schedule set options = %s where name = 'for:1500'", [bad])
     db.execute("update supervisor.schedule set next_at = date_trunc('day', now(), 'UTC')")
-    wait_until(lambda: len(ticks(db, "for:3000")) == 1, 20, "the last one fires")
-    db.wait_for("select sum(fired)::int from supervisor.schedule", 2999, 30)
-    assert db.value(
-        "select count(distinct headers ->> 'schedule')::int = 2999 and count(*) = 2999 from supervisor.jobs"
-    )
+    db.wait_for("select fired from supervisor.schedule where name = %s", 1, 20, [f"for:{ADDED}"])
+    assert len(ticks(db, f"for:{ADDED}")) == 1
+    db.wait_for("select sum(fired)::int from supervisor.schedule", ADDED - 1, 30)
+    jobs = db.rows("select count(distinct headers ->> 'schedule'), count(*) from supervisor.jobs")
+    assert jobs == [(ADDED - 1, ADDED - 1)]
 
 
 def test_the_first_schedule_is_heard_of_while_the_service_rests(db: Database, service: Start) -> None:

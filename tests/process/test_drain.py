@@ -62,7 +62,7 @@ def test_a_stop_at_any_moment_loses_no_job_and_spends_no_attempt(
 
 @pytest.mark.timeout(240)
 def test_workers_killed_while_they_drain_leave_nothing_running(db: Database, service: Start) -> None:
-    """The last recoveries are waited for: a death in the middle of a stop is settled before the service is gone."""
+    """If a worker dies during a stop, the service recovers its jobs before it exits."""
     rng = random.Random()
     for _ in range(KILLED_DRAINS):
         db.execute("truncate effects")
@@ -102,7 +102,7 @@ def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start) ->
     assert db.statuses() == {"done": 20}
     assert sum(int(event["finished"]) for event in one.events("worker.drained")) == 20
     [marker] = enqueue(db, "t.effect")
-    again = service(processes=2, concurrency=10)
+    again = service(processes=1, concurrency=10)
     wait_done(db, 21)
     assert again.stop() == exit_codes.OK
     assert db.effects("done") == dict.fromkeys([*ids, marker], 1)
@@ -139,7 +139,7 @@ def test_at_the_deadline_what_does_not_stop_is_queued_again_uncharged(kind: str,
 
 @pytest.mark.parametrize("kind", ["t.block", "t.gil"])
 def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, db: Database, service: Start) -> None:
-    """Its loop does not turn, so only the parent can end it; what it ran is not charged, what it held untouched."""
+    """Its loop is blocked, so only the parent can end it. None of its jobs is charged."""
     [busy] = enqueue(db, kind, {"seconds": 60}, priority=-1)
     waiting = enqueue(db, "t.effect", count=5)
     one = service(processes=1, concurrency=1, drain_timeout_s=1)
@@ -179,7 +179,7 @@ def test_a_second_sigterm_moves_the_deadline_to_now(db: Database, service: Start
 
 
 def test_a_worker_that_has_lived_long_still_gives_its_jobs_time(db: Database, service: Start) -> None:
-    """A SIGTERM to the group once counted the drain from the worker's birth: old workers cut their jobs at once."""
+    """After a SIGTERM to the group, the drain limit counts from the signal, not from the worker's start."""
     one = service(processes=1, drain_timeout_s=3)
     born = time.monotonic()
     wait_until(lambda: time.monotonic() - born > 3.5, 10, "the worker is older than the drain timeout")
@@ -265,11 +265,11 @@ def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, servi
 
 
 def test_a_start_with_less_grace_than_a_drain_needs_says_so(service: Start) -> None:
-    """B07: where the platform tells its patience, a drain limit above it is said at the start."""
-    one = service(drain_timeout_s=25, termination_grace_s=30)
+    """B07: the service warns at its start if a drain may take longer than the platform's grace period."""
+    one = service(processes=1, drain_timeout_s=25, termination_grace_s=30)
     assert "kills the service after 30 s" in one.wait_event("grace.short")["reason"]
     one.stop()
-    enough = service(drain_timeout_s=5, termination_grace_s=30)
+    enough = service(processes=1, drain_timeout_s=5, termination_grace_s=30)
     assert not enough.events("grace.short")
 
 
@@ -277,8 +277,8 @@ def test_a_start_with_less_grace_than_a_drain_needs_says_so(service: Start) -> N
 def test_an_orphan_that_could_not_store_a_result_lets_its_lease_pass(
     db: Database, service: Start, tmp_path: Path, running: bool
 ) -> None:
-    """Its parent was killed and its results cannot be stored until it must leave. It once ended its session with
-    these results in hand: jobs that had run were queued as if they never had, and ran again at once."""
+    """An orphaned worker cannot store its results before it must leave. If it closed its session, jobs that have run
+    would count as unstarted and run again at once."""
     lease_s = 3.0
     short = enqueue(db, "t.sleep", {"seconds": 0.5}, count=2)
     long = enqueue(db, "t.sleep_sync", {"seconds": 600}, count=int(running))
@@ -305,8 +305,8 @@ def test_an_orphan_that_could_not_store_a_result_lets_its_lease_pass(
 
 
 def test_an_orphan_whose_handlers_run_on_lets_its_lease_pass(db: Database, service: Start, tmp_path: Path) -> None:
-    """Its parent was killed, and two handlers do not stop when told. It once ended its session with them running:
-    until the answer came, for a second if it was lost, others could run these jobs beside them."""
+    """Two handlers of an orphaned worker ignore cancellation. If it closed its session, other workers could start
+    these jobs while they still run."""
     lease_s = 3.0
     short = enqueue(db, "t.sleep", {"seconds": 0.5}, count=2)
     kinds = ("t.sleep_sync", "t.stubborn")

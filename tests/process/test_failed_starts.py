@@ -1,4 +1,4 @@
-"""Workers that never become ready: few are tried, it is said, and in the end the service gives up."""
+"""Workers that never become ready: the service tries a few, logs the reason, and gives up in the end."""
 
 import json
 from collections.abc import Callable
@@ -25,7 +25,7 @@ LIMITS = {PATIENCE: json.dumps({f"{_LIMITS}.LOG_S": SLOW_S, f"{_LIMITS}.START_S"
 
 @pytest.mark.timeout(120)
 def test_a_service_whose_workers_all_die_at_birth_ends_and_says_why(db: Database) -> None:
-    """Once it forked 139 workers in its first minute, and went on for ever."""
+    """It forks only a few workers, with pauses, before it gives up."""
     longest_s = None if FULL else 1  # of a pause; None is the default
     stillborn = "tests.support.stillborn_handlers"
     with Service(db, processes=4, handlers=stillborn, restart_backoff_cap_s=longest_s) as one:
@@ -40,7 +40,7 @@ def test_a_service_whose_workers_all_die_at_birth_ends_and_says_why(db: Database
 
 @pytest.mark.timeout(120)
 def test_all_slots_are_filled_as_soon_as_one_worker_lives(db: Database, service: Start, tmp_path: Path) -> None:
-    """A service that had workers waits for the cause to go; then nobody waits for the rest of a pause."""
+    """A service that has had workers keeps trying. When one starts, the others skip the rest of their pauses."""
     ends = tmp_path / "ends"
     one = service(processes=3, handlers="tests.support.stillborn_handlers", env={"STILLBORN": str(ends)})
     ends.touch()
@@ -56,7 +56,7 @@ def test_all_slots_are_filled_as_soon_as_one_worker_lives(db: Database, service:
 
 @pytest.mark.timeout(180)
 def test_a_worker_whose_session_never_opens_is_replaced(db: Database, service: Start) -> None:
-    """The database answers others, so waiting for it is of no use; once this worker was kept for ever."""
+    """The database answers other sessions, so it is of no use to wait for this one."""
     one = service(processes=1, statement_timeout_s=2, env=LIMITS)
     [first] = one.wait_workers(1)
     db.execute("alter function supervisor.open_session(bigint, bigint, text, float8) rename to open_elsewhere")

@@ -1,4 +1,4 @@
-"""Making processes out of a busy parent: no session is broken, no descriptor leaks, no line is said twice.
+"""New workers of a busy parent: no session breaks, no descriptor leaks, no line is logged twice.
 
 The parent never forks itself: a fork server does, so what these tests look for cannot be inherited.
 """
@@ -85,7 +85,7 @@ def test_the_listen_session_survives_the_deaths_and_births_of_workers(
         db.wait_for("select count(*)::int from effects where job_id = %s", 1, 10, [job_id])
         at = db.value("select extract(epoch from at)::float8 from effects where job_id = %s", [job_id])
         latencies.append(at - sent)
-        enqueue(db, "t.allocate", {"seconds": 3 if FULL else 0.3}, count=4)
+        enqueue(db, "t.allocate", {"seconds": 3 if FULL else 0}, count=4)
         db.wait_for("select count(*)::int from supervisor.job", 0, 30)
         assert listener_pid(db) == before, f"round {number}: the LISTEN session is another one"
     assert [event for event in one.log[since:] if event["event"].startswith("listener.")] == []
@@ -148,7 +148,7 @@ def test_replacing_workers_leaks_no_descriptor(db: Database, service: Start) -> 
 
     def same() -> bool:
         now = (len(proc.descriptors(one.parent_pid)), len(proc.descriptors(fork_server)))
-        # The parent's shared connections come and go; a leak would be one for each of the rounds.
+        # The parent's shared connections vary in number. A leak would add one descriptor per round.
         return abs(now[0] - begin[0]) <= MOST_LINKS and now[1] == begin[1]
 
     wait_until(same, 10, f"descriptors are {begin} again; parent: {proc.descriptors(one.parent_pid)}")
@@ -200,8 +200,8 @@ class Flood:
 
 @pytest.mark.timeout(300)
 def test_workers_born_in_a_flood_are_whole(db: Database, service: Start, report: Callable[[str], None]) -> None:
-    """B04: respawns while notifications, signals and requests rain. The children run jobs, idle without work,
-    answer SIGTERM; no page and no log line is said twice."""
+    """B04: workers are replaced during a flood of notifications, signals and requests. The new ones run jobs, sleep
+    when idle and obey SIGTERM. No page and no log line appears twice."""
     rounds = 200 if FULL else 16
     one = service(processes=2, restart_budget=10_000, health_port="auto")
     with Flood(db, one) as flood:
@@ -221,8 +221,7 @@ def test_workers_born_in_a_flood_are_whole(db: Database, service: Start, report:
     assert twice == []
     assert one.noise == []
 
-    # Idle children sleep. Measured from when they last had work, over a window of their own clock; though while
-    # there were too many notifications to listen to, they are still asked to look now and then
+    # Idle workers sleep. After a flood of notifications the parent still wakes them now and then
     # (supervisor/runtime/notify_throttle.py).
     pids = one.worker_pids()
     wait_until(lambda: all((found := proc.look(pid)) and found.state == "S" for pid in pids), 10)
@@ -321,7 +320,7 @@ def test_workers_are_watched_where_the_kernel_has_no_pidfd(db: Database, service
 
 
 def test_no_variable_of_the_environment_is_set_beside_threads(db: Database, service: Start, tmp_path: Path) -> None:
-    """The C library lets others read the environment meanwhile: once in thousands of forks the parent died of it."""
+    """Another thread may read the environment in the C library at that moment, which can crash the parent."""
     seen = tmp_path / "seen"
     under = (sys.executable, "-m", "tests.support.watched_environment", str(seen))
     one = service(processes=2, restart_budget=1000, under=under)

@@ -1,15 +1,14 @@
-"""Jobs with keys, as running services keep their order and their limits: by count, whoever dies.
+"""Running services keep the order and the limits of keys, even when workers die.
 
     processes add jobs of 50 keys --> two supervisors, whose workers are killed --> effects: who ran when
 
-From what handlers and producers write by connections of their own it is known, without asking the service, whether
-jobs of one key ever ran out of order or at one time, and whether any was lost.
+Handlers and producers write notes on their own connections. These notes alone show whether jobs of one key ran out
+of order or at the same time, and whether any was lost.
 
 Elsewhere: each move and each race by itself (tests/db/test_gates.py, tests/db/test_gate_races.py).
 """
 
 import random
-import subprocess
 import sys
 import threading
 import time
@@ -21,6 +20,7 @@ from typing import Any
 import pytest
 
 from tests.process.test_queues import kill
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.gates import at_gate, gated
 from tests.support.jobs import enqueue
@@ -34,13 +34,13 @@ PRODUCERS, EACH = (20, 500) if FULL else (6, 40)
 KILLS = 60 if FULL else 5
 LIMITED = 2000 if FULL else 150
 PACED = 600 if FULL else 60
-QUICK = {"lease_s": 3.0, "reap_every_s": 0.5, "retry_base_s": 0.05, "processes": 3, "concurrency": 5}
+QUICK = {"lease_s": 3.0, "reap_every_s": 0.5, "retry_base_s": 0.05, "processes": 3 if FULL else 2, "concurrency": 5}
 Report = Callable[[str], None]
 
 
 @contextmanager
 def killing(db: Database, services: list[Service], most: int, every_s: float) -> Iterator[list[int]]:
-    """SIGKILL workers of *services* meanwhile, one after the other, each of a living process."""
+    """Kill up to *most* workers of *services* during the block, one every *every_s* seconds."""
     stop = threading.Event()
     killed: list[int] = []
     rng = random.Random(7)
@@ -85,7 +85,7 @@ def most_of_a_key_at_once(db: Database) -> int:
 
 
 def out_of_order(db: Database) -> int:
-    """Pairs of one key where the one was added after the other's commit, and began before that one's last end."""
+    """Count the pairs of jobs of one key in which the later job started before the earlier one had ended."""
     db.execute(
         "create table ran as select a.key, a.job_id, a.began, a.committed, min(e.at) as first, max(e.at) as last"
         " from asked a join effects e using (job_id) group by 1, 2, 3, 4"
@@ -108,9 +108,9 @@ def test_jobs_of_a_key_run_in_order_and_one_at_a_time_whoever_adds_them_and_whoe
     db.execute(ASKED)
     services = [service(name=name, **QUICK) for name in ("one", "two")]
     began = time.monotonic()
-    with killing(db, services, KILLS, 0.5) as killed:
+    with killing(db, services, KILLS, 0.5 if FULL else 0.2) as killed:
         producers = [
-            subprocess.Popen(
+            warm.Popen(
                 [sys.executable, "-m", "tests.support.key_producer", db.conninfo, str(number), str(EACH), "1"], cwd=ROOT
             )
             for number in range(PRODUCERS)
@@ -211,7 +211,7 @@ def test_starts_of_a_key_are_never_closer_than_its_rate(db: Database, service: S
 
 
 def test_what_waits_is_let_in_at_once_on_an_idle_system(db: Database, service: Start, report: Report) -> None:
-    """Told by notification: neither polls nor ticks are waited for."""
+    """A notification admits the job. It waits for no poll and no tick."""
     service(processes=1, poll_every_s=60.0)
     db.wait_for("select count(*)::int from supervisor.waiting", 1)
     conn = db.connect()

@@ -1,7 +1,7 @@
-"""What a module of handlers opens when it is imported is never shared by workers.
+"""Workers never share resources that a module of handlers opens at its import.
 
-The fork server imports handlers before it forks. What does not survive that is found, and each worker then imports
-them itself: programs go on as they are written, and get their own answers.
+The fork server imports handlers before it forks. If it finds a resource that does not survive a fork, each worker
+imports the handlers itself. So the application works unchanged.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Log lines of handlers and of jobs: each names its job, whoever wrote it and wherever it ran."""
+"""Each line that is logged during a run names its job, from any logger, task or thread."""
 
 import json
 from collections.abc import Callable
@@ -41,7 +41,7 @@ def test_each_line_written_while_a_handler_runs_names_its_job(db: Database, serv
 
 
 def test_what_one_job_binds_the_next_does_not_see(db: Database, service: Start) -> None:
-    """A job was once started in the context of the one that had ended, and its lines carried that one's facts."""
+    """A job must not start in the logging context of the job before it."""
     one = service(handlers=TELLING, processes=1, concurrency=1)
     ids = [enqueue(db, kind)[0] for kind in ("l.async", "l.sync", "l.async", "l.sync", "l.async")]
     wait_done(db, 5)
@@ -79,7 +79,7 @@ def test_a_field_that_a_handler_names_itself_is_left_as_it_is(db: Database, serv
 
 
 def test_a_failure_is_one_line_and_a_flood_of_them_a_line_a_second(db: Database, service: Start) -> None:
-    """Each is counted: those that have a line and those held back are all there were."""
+    """The logged and the suppressed failures add up to all failures."""
     one = service(handlers=TELLING, processes=1)
     [job_id] = enqueue(db, "l.fails", max_attempts=2)
     died = one.wait_event("job.dead", job_id=job_id)

@@ -1,4 +1,4 @@
-"""Workers killed at random moments under load: nothing is lost, and each death is charged to whom it may be.
+"""Workers are killed at random moments under load: no job is lost, and only a job that ran alone is charged.
 
     feeder --jobs--> queue --> 4 workers <--SIGKILL, one after the other--
 
@@ -6,6 +6,7 @@ Each job notes `start` and `done` by a connection of its own, with the pid it ra
 a worker died is known without asking the service.
 """
 
+import json
 import os
 import random
 import signal
@@ -25,7 +26,7 @@ Start = Callable[..., Service]
 ROUNDS = 100 if FULL else 10
 QUEUE_DEPTH = 60
 LONGEST_S = 0.1 if FULL else 0.2  # of a job: long ones keep as many workers busy for less
-# The most, and the half of them. The promise is 1 s; a busy machine is allowed more, and the figure is shown.
+# Limits of the maximum and the median. The promise is 1 s; a busy machine is allowed more, and the figure is shown.
 CLAIMS_AGAIN_WITHIN_S, HALF_WITHIN_S = (5.0, 1.0) if FULL else (10.0, 3.0)
 
 
@@ -48,16 +49,18 @@ class Feeder:
         self._thread.join(10)
 
     def _run(self) -> None:
-        while not self._over.wait(0.02):
+        while not self._over.wait(LONGEST_S / 5):
             row = self._conn.execute("select count(*)::int from supervisor.job where lease is null").fetchone()
             assert row is not None
             missing = QUEUE_DEPTH - row[0]
-            for _ in range(max(0, missing)):
-                self._conn.execute(
-                    "select supervisor.enqueue(%s, jsonb_build_object('seconds', %s::float8), max_crashes => 1000)",
-                    [self._rng.choice(["t.sleep", "t.sleep_sync"]), self._rng.uniform(0.0, LONGEST_S)],
-                )
-                self.count += 1
+            jobs = [self._job() for _ in range(missing)]
+            if jobs:
+                self._conn.execute("select from supervisor.enqueue_many(%s::jsonb)", [json.dumps(jobs)])
+                self.count += len(jobs)
+
+    def _job(self) -> dict[str, object]:
+        kind = self._rng.choice(["t.sleep", "t.sleep_sync"])
+        return {"kind": kind, "payload": {"seconds": self._rng.uniform(0.0, LONGEST_S)}, "max_crashes": 1000}
 
 
 @pytest.mark.timeout(400)
@@ -76,7 +79,7 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
     for _ in range(ROUNDS):
         slot, pid = rng.choice(list(one.workers().items()))
         readies = len(one.events("worker.ready", slot=slot))
-        # Not for something to happen: the moment of the kill is what is random.
+        # The moment of the kill is random.
         time.sleep(rng.uniform(0.0, 0.25))
         killed[pid] = (slot, time.time())
         os.kill(pid, signal.SIGKILL)

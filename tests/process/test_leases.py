@@ -1,8 +1,9 @@
-"""Leases: a busy handler keeps its own, and nobody takes what a living worker holds."""
+"""Leases: a busy handler keeps its lease, and no supervisor takes the jobs of a living worker."""
 
 import os
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -42,11 +43,13 @@ def test_a_handler_that_blocks_everything_keeps_its_lease_and_its_neighbours(
 
 
 @pytest.mark.timeout(120)
-def test_supervisors_that_come_and_go_take_nothing_from_a_living_one(db: Database, service: Start) -> None:
-    """B46: A runs jobs of several leases; others start one after the other, stop, crash and start again. As many
-    runs as jobs."""
-    jobs, seconds, others = (50, 20.0, 3) if FULL else (20, 14.0, 2)
-    ids = enqueue(db, "t.sleep", {"seconds": seconds}, count=jobs)
+def test_supervisors_that_come_and_go_take_nothing_from_a_living_one(
+    db: Database, service: Start, tmp_path: Path
+) -> None:
+    """B46: service A runs jobs that last several leases. Other services start, stop and crash. Each job runs once."""
+    jobs, seconds, others = (50, 20.0, 3) if FULL else (20, 6.0, 2)
+    end = tmp_path / "end"
+    ids = enqueue(db, "t.wait", {"file": str(end), "least_s": seconds}, count=jobs)
     options = {"processes": 1, "lease_s": 1.5}
     first = service(processes=2, concurrency=jobs // 2, prefetch=0, lease_s=1.5)
     db.wait_for("select count(*)::int from effects where note = 'start'", jobs)
@@ -58,8 +61,11 @@ def test_supervisors_that_come_and_go_take_nothing_from_a_living_one(db: Databas
         else:
             assert one.stop() == exit_codes.OK
         came.append(service(**options))
-        if number < 2:  # the third takes its time on a slow machine
-            assert db.statuses() == {"running": jobs}, "A still runs them all"
+        assert db.statuses() == {"running": jobs}, "A still runs them all"
+    # The last service must have had the chance to reap, for two whole leases.
+    since = db.value("select clock_timestamp()")
+    db.wait_for("select looked_at > %s + interval '3 s' from supervisor.look", True, 20, [since])
+    end.touch()
     wait_done(db, jobs, 40)
     assert db.effects("start") == dict.fromkeys(ids, 1)
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
@@ -68,15 +74,16 @@ def test_supervisors_that_come_and_go_take_nothing_from_a_living_one(db: Databas
 
 
 def test_a_stopped_parent_loses_its_leases_and_goes_on_afterwards(db: Database, service: Start) -> None:
-    """Nobody renews for its workers: another supervisor takes their jobs after the lease. What the first runs still
-    return changes nothing, and when the parent goes on, its workers work again."""
-    ids = enqueue(db, "t.sleep", {"seconds": 10.0}, count=4)
+    """Its leases are not renewed, so another supervisor runs the jobs. When the parent goes on, the first runs
+    change nothing, and its workers take new jobs."""
+    ids = enqueue(db, "t.sleep", {"seconds": 600}, count=4)
     first = service(processes=1, concurrency=4, lease_s=1.5)
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
+    db.execute("update supervisor.job set payload = '{\"seconds\": 0}'")
     os.kill(first.parent_pid, signal.SIGSTOP)
     second = service(processes=1, concurrency=4, lease_s=1.5, retry_base_s=0.01)
-    db.execute("update supervisor.job set payload = '{\"seconds\": 4}'")
-    db.wait_for("select count(*)::int from effects where note = 'start'", 8, 15)
+    # A parent that is stopped during a sweep keeps the sweeper's lock, until the server ends its session after 10 s.
+    db.wait_for("select count(*)::int from effects where note = 'start'", 8, 30)
     gap = db.value("select extract(epoch from max(at) - min(at))::float8 from effects where note = 'start'")
     assert gap > 1.0, "two runs overlapped inside the lease"
     wait_done(db, 4, 15)

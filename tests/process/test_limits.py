@@ -58,11 +58,12 @@ def test_data_loaded_at_import_does_not_count_and_a_leak_does(db: Database, serv
 
 def test_max_age_replaces_workers_one_at_a_time_and_not_in_step(db: Database, service: Start) -> None:
     """Workers are born together; with jitter they do not die together, and each job is run once all the while."""
-    ids = enqueue(db, "t.sleep", {"seconds": 0.05}, count=400)
+    count = 400 if FULL else 100
+    ids = enqueue(db, "t.sleep", {"seconds": 20 / count}, count=count)
     one = service(processes=3, concurrency=2, prefetch=2, max_age_s=2.0)
     assert len(one.events("limits.odd")) == 1, "an age of two seconds makes no sense outside of a test"
     one.wait_event("worker.recycling", 20, count=5, reason="max_age")
-    wait_done(db, 400, 40)
+    wait_done(db, count, 40)
     assert db.effects("done") == dict.fromkeys(ids, 1)
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
     ages = [event["age_s"] for event in one.events("worker.recycling")]
@@ -100,7 +101,7 @@ def test_full_slots_with_nothing_waiting_are_no_reason_to_warn(db: Database, ser
 
 
 def test_limits_that_make_no_sense_are_told_with_their_numbers() -> None:
-    """B10: before the kernel kills a worker that its limit would have replaced."""
+    """B10: the service warns if the kernel would kill a worker before it reaches its limit."""
     gib = 2**30
     settings = Settings(processes=4, concurrency=10, max_rss_mb=400)
     [said] = senseless(settings, birth_rss=gib, memory=2 * gib)
@@ -120,8 +121,8 @@ def _own_mb(one: Service) -> float:
 
 
 def test_a_worker_that_cannot_hear_is_replaced_by_force(db: Database, service: Start) -> None:
-    """A handler that holds the interpreter for ever once kept its worker, what that held, and the replacement of all
-    others waiting for ever. It is named, ended at its deadline, and its job is charged nothing."""
+    """A handler holds the interpreter for ever. Its worker is logged and killed at the drain limit, so that other
+    workers can be recycled. The job is not charged."""
     [busy] = enqueue(db, "t.gil", {"seconds": 600}, priority=-1)
     waiting = enqueue(db, "t.effect", count=5)
     one = service(processes=2, concurrency=1, prefetch=0, max_age_s=2, drain_timeout_s=1, health_port="auto")

@@ -25,8 +25,10 @@ Start = Callable[..., Service]
 
 def workers_of(one: Service) -> list[int]:
     """The workers as /proc shows them: the log lags behind here. The fork server is their parent."""
-    forks = [child.pid for child in proc.children(one.parent_pid) if "forkserver" in proc.command_line(child.pid)]
-    return [child.pid for fork_server in forks for child in proc.children(fork_server)]
+    tree = one.processes()
+    children = [process.pid for process in tree if process.parent == one.parent_pid]
+    fork_servers = [pid for pid in children if "forkserver" in proc.command_line(pid)]
+    return [process.pid for process in tree if process.parent in fork_servers]
 
 
 @pytest.mark.timeout(240)
@@ -39,12 +41,17 @@ def test_a_slow_reader_of_the_log_stops_nothing(db: Database, service: Start, re
     began = time.monotonic()
     with HealthWatch(port) as watch:
         # Until the pipe is full for sure: that is the fault.
-        while time.monotonic() - began < (60 if FULL else 4) or one.log_behind_s() < 2 * SLOW_PIPE_BYTES / 1024:
+        while (
+            kills <= 20
+            or time.monotonic() - began < (60 if FULL else 4)
+            or one.log_behind_s() < 2 * SLOW_PIPE_BYTES / 1024
+        ):
             for pid in workers_of(one):
                 proc.kill(pid, random.choice([signal.SIGKILL, signal.SIGSEGV]))
                 kills += 1
             one.send(signal.SIGHUP)
-            time.sleep(0 if FULL else 0.1)  # as fast as they come back takes a whole machine
+            if not FULL:  # the first kills fill the pipe, and fewer keep it full
+                time.sleep(0.1 if kills <= 20 else 1.0)
             wait_until(lambda: workers_of(one), 10, "a worker is back")
         ended = time.monotonic()
         wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"] == 3, 10, "three workers are ready")

@@ -1,8 +1,8 @@
-"""Rates of queues and ageing, as running services keep them: by count, whoever dies.
+"""Running services keep the rates of queues and ageing, even when workers die.
 
     every claim --a trigger of the test's own--> claimed (started_at)     runs that are killed have one too
 
-A busy machine is allowed NOISE_S more than what is promised. Where something happens at once nothing polls.
+A busy machine may take NOISE_S longer than promised. Tests of immediate effects turn polling off.
 
 Elsewhere: the rules in the database (tests/db/test_pace.py, test_shares.py); max_running (test_queues.py).
 """

@@ -1,7 +1,7 @@
 """Handlers that harm the process they run in: only their own job is charged, and the service goes on.
 
-One that spoils its process for good costs it that worker, no more: what ran beside it is finished or put back
-uncharged. One that is merely rude costs nothing.
+A handler that ruins its process costs one worker. The other jobs of that worker are finished or put back uncharged.
+A handler that is only rude costs nothing.
 """
 
 import json
@@ -76,9 +76,9 @@ RUDE: list[tuple[str, dict[str, Any], str | None]] = [
 
 @pytest.mark.timeout(120)
 def test_rude_handlers_cost_nobody_anything(db: Database, service: Start) -> None:
-    """All in one worker, one after the other: it still works, drains when told to, and was never replaced.
+    """All run in one worker, one after the other. The worker is never replaced, and still works and drains.
 
-    A handler that stopped the loop once ended its worker as the service's own fault, uncharged, for ever.
+    If stopping the loop ended the worker, the job would not be charged and would come back for ever.
     """
     one = service(handlers=MODULES, processes=1, concurrency=4)
     workers = one.worker_pids()
@@ -107,7 +107,7 @@ def test_rude_handlers_cost_nobody_anything(db: Database, service: Start) -> Non
 def test_children_that_hold_all_descriptors_hide_no_death_and_stop_no_stop(
     kind: str, db: Database, service: Start
 ) -> None:
-    """Their copies of socket and pipes once kept readers from the end of file. Orphans are reaped when they end."""
+    """They keep sockets and pipes open, so the parent sees no end of file. Orphans are reaped when they end."""
     one = service(handlers=MODULES, processes=2)
     enqueue(db, kind, {"seconds": 60}, count=4)
     db.wait_for("select count(*)::int from supervisor.history", 4)
@@ -185,7 +185,7 @@ def test_closing_descriptors_of_the_worker_costs_that_job_only(
 
 
 def test_a_handler_that_cancels_every_task_costs_its_worker_and_no_more(db: Database, service: Start) -> None:
-    """It once ended the worker as the service's own fault: uncharged, it came back for ever."""
+    """The job must spend an attempt. Otherwise it would come back for ever."""
     one = service(handlers=MODULES, processes=1, retry_base_s=0.01)
     for _ in range(3):
         [bad] = enqueue(db, "p.cancel_all", max_attempts=1)
@@ -246,7 +246,7 @@ def test_a_long_error_is_kept_short_and_readable(db: Database, service: Start) -
 
 
 def test_payloads_nested_without_end_are_dead_with_a_clear_text(db: Database, service: Start) -> None:
-    """Written by plain SQL; the interpreter's stack is not theirs to use up."""
+    """Plain SQL can store such payloads. They must not overflow the worker's stack."""
     one = service(handlers=MODULES, processes=1)
     workers = one.worker_pids()
     bad = []

@@ -1,4 +1,4 @@
-"""Paused queues and cluster-wide limits, as running services keep them: by count, whoever dies.
+"""Running services keep pauses and cluster-wide limits of queues, even when workers die.
 
     t.sleep writes (start, done) by a connection of its own --> effects <-- killed: what the test ended, before it did
 
@@ -52,7 +52,7 @@ def starts(db: Database) -> list[tuple[int, int]]:
 def most_at_once(db: Database, queue: str = "q") -> int:
     """The most jobs of a queue that surely ran at one time: from its start to its end or its worker's.
 
-    A run that began between the note on its worker and its death did surely not run for any time.
+    A run that began between the note `killed` and the kill counts as having no length.
     """
     most = db.value(
         "with run as ("
@@ -95,15 +95,15 @@ def test_jobs_of_killed_workers_run_again_and_then_the_next_one(db: Database, se
 def test_jobs_of_a_lost_node_free_their_places_within_lease_and_reaper_interval(
     db: Database, service: Start, most: int
 ) -> None:
-    """B17: nobody is left who could give a place back, and another node waits for it."""
-    lost = service(name="lost", processes=3, concurrency=1, **QUICK)
+    """B17: no process of the node is left to return its permits, and another node waits for them."""
+    lost = service(name="lost", processes=most, concurrency=1, **QUICK)
     limit(db, most)
     first = enqueue(db, "t.sleep", {"seconds": 3600.0}, count=most, queue="q")
     wait_until(lambda: len(starts(db)) == most, 20, "they run")
     [last] = enqueue(db, "t.sleep", {"seconds": 0.0}, queue="q")
     db.execute("update supervisor.job set payload = '{\"seconds\": 0}' where id = any(%s)", [first])
-    # It polls: what the lost supervisor has put back in its last moments, it has told nobody.
-    service(name="left", processes=3, concurrency=1, poll_every_s=1.0, **QUICK)
+    # It polls: the lost supervisor may have put jobs back without a notification.
+    service(name="left", processes=most, concurrency=1, poll_every_s=1.0, **QUICK)
 
     def gone() -> bool:
         for process in lost.processes():
@@ -122,7 +122,7 @@ def test_jobs_of_a_lost_node_free_their_places_within_lease_and_reaper_interval(
 @pytest.mark.timeout(600 if FULL else 180)
 def test_two_services_never_exceed_a_limit_while_workers_are_killed(db: Database, service: Start) -> None:
     """With neighbours in other queues, so that some deaths leave suspects; jobs of both ways to run."""
-    # No lease passes meanwhile: a job that is told to stop for that leaves no note of its end.
+    # No lease passes meanwhile: a job that is interrupted for that leaves no note of its end.
     services = [service(name=f"s{n}", processes=2, concurrency=4, retry_base_s=0.05) for n in range(2)]
     limit(db, 3)
     for kind in ("t.sleep", "t.sleep_sync"):
@@ -149,7 +149,7 @@ def test_two_services_never_exceed_a_limit_while_workers_are_killed(db: Database
 
 
 def test_a_place_that_another_node_frees_is_taken_within_a_second(db: Database, service: Start) -> None:
-    """Its own worker goes on with another queue: nobody tells the node that waits."""
+    """The first worker goes on with another queue, and the waiting node gets no notification."""
     service(name="a", processes=1, concurrency=1, queues="q,other", **NOTIFIED)
     limit(db, 1)
     [first] = enqueue(db, "t.sleep", {"seconds": 1.0}, queue="q")
@@ -167,7 +167,7 @@ def test_a_place_that_another_node_frees_is_taken_within_a_second(db: Database, 
 
 
 def test_many_jobs_of_a_limited_queue_fill_every_worker_at_once(db: Database, service: Start) -> None:
-    """No worker takes more than it has hands for, and the others hear of the rest without waiting for a look."""
+    """No worker takes more jobs than it has slots. The others are woken for the rest before any poll."""
     service(processes=4, concurrency=2, **NOTIFIED)
     limit(db, 8)
     enqueue(db, "t.sleep", {"seconds": 2.0}, count=12, queue="q")
@@ -242,7 +242,7 @@ def test_each_worker_runs_no_more_of_a_queue_than_it_may(db: Database, service: 
 
 
 def test_a_worker_that_is_woken_for_a_job_of_another_queue_leaves_it(db: Database, service: Start) -> None:
-    """Its wake-up names the job, and it once claimed by that name what its settings leave to others."""
+    """A wake-up names the job. A claim by that id must still respect the worker's queues."""
     service(processes=1, queues="mail")
     for done in range(1, 6):
         db.wait_for("select exists (select from supervisor.waiting)", True)

@@ -1,4 +1,4 @@
-"""A run whose end the database will not have holds up no other job, and is stored once it will."""
+"""If the database refuses the end of a run, other jobs go on. The end is stored when the database accepts it."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Bloated indexes rebuilt by running services: nobody notices, whoever is killed or stopped in the middle."""
+"""Running services rebuild bloated indexes. Jobs go on, and a kill or stop in the middle does no harm."""
 
 import signal
 import time
@@ -12,7 +12,7 @@ from tests.support.bloat import SESSION, bloat, left, remembered, sizes, under_w
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -29,9 +29,9 @@ def writer(db: Database) -> psycopg.Connection[tuple[Any, ...]]:
 
 def hold_one(db: Database, service: Start) -> tuple[Service, psycopg.Connection[tuple[Any, ...]]]:
     """A service in the middle of a rebuild, which goes on for as long as the transaction."""
-    bloat(db)
+    bloat(db, 60_000 if FULL else 25_000)  # one index above the limit is enough
     holder = writer(db)
-    one = service(**EAGER)
+    one = service(processes=1, **EAGER)
     wait_until(lambda: under_way(db), 15, "a rebuild is under way")
     wait_until(lambda: left(db), 5, "its new index is there")
     return one, holder
@@ -67,7 +67,7 @@ def test_a_killed_parent_leaves_nothing_for_long(db: Database, service: Start) -
     [index] = remembered(db)
     assert remembered(db)[index][0] == "begun"
     assert left(db) == [f"{index}_ccnew"]
-    other = service(**EAGER)
+    other = service(processes=1, **EAGER)
     holder.rollback()
     assert other.wait_event("rebuild.cleared", 60)["index"] == f"{index}_ccnew"
     assert remembered(db)[index][0] == "begun", "it counts as failed, and is not tried again at once"

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -9,15 +10,19 @@ from supervisor.runtime import exit_codes
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.service import Service
+from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
 
 
 def test_recycling_costs_no_job_and_happens_one_worker_at_a_time(db: Database, service: Start) -> None:
     """After `max_jobs` a worker drains and is replaced; what it held unstarted is untouched."""
-    ids = enqueue(db, "t.sleep", {"seconds": 0.1}, count=800) + enqueue(db, "t.effect_sync", count=400)
-    one = service(processes=3, max_jobs=60, concurrency=5)
-    wait_done(db, 1200, 60)
+    count, seconds, max_jobs = (400, 0.1, 60) if FULL else (100, 0.3, 15)
+    one = service(processes=3, max_jobs=max_jobs, concurrency=5)
+    ids: list[int] = []
+    while len(one.events("worker.recycling")) < 4 and len(ids) < 1200:
+        ids += enqueue(db, "t.sleep", {"seconds": seconds}, count=2 * count) + enqueue(db, "t.effect_sync", count=count)
+        wait_done(db, len(ids), 60)
     assert db.effects("done") == dict.fromkeys(ids, 1)
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
     assert one.stop() == exit_codes.OK
@@ -31,16 +36,20 @@ def test_recycling_costs_no_job_and_happens_one_worker_at_a_time(db: Database, s
 
 
 @pytest.mark.parametrize("kind", ["t.gil", "t.block"])
-def test_a_job_that_ignores_its_timeout_is_killed_and_charged_alone(kind: str, db: Database, service: Start) -> None:
+def test_a_job_that_ignores_its_timeout_is_killed_and_charged_alone(
+    kind: str, db: Database, service: Start, tmp_path: Path
+) -> None:
     """`kill_after` its timeout its worker is killed: a failed attempt for it, nothing for its neighbours."""
     [bad] = enqueue(db, kind, {"seconds": 60}, timeout=0.5, max_attempts=1, priority=1)
-    beside = enqueue(db, "t.sleep", {"seconds": 6.5}, count=2)
+    end = tmp_path / "end"
+    beside = enqueue(db, "t.wait", {"file": str(end)}, count=2)
     one = service(processes=1, concurrency=3)
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", 25, [bad])
     dead = job(db, bad)
     assert (dead["attempts"], dead["crashes"], dead["reason"]) == (1, 0, "attempts")
     assert "timeout" in dead["last_error"]
     assert one.wait_event("job.killed")["job_id"] == bad
+    end.touch()
     wait_done(db, 2, 25)
     assert db.rows("select id, attempts, crashes from supervisor.history order by id") == [(x, 1, 0) for x in beside]
     assert one.stop() == exit_codes.OK

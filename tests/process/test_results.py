@@ -1,4 +1,4 @@
-"""Results of jobs: kept once, with the end of the run that made them, and told to whoever waits."""
+"""A result is stored once, with the end of its run, and each waiter is notified."""
 
 import asyncio
 import os
@@ -33,7 +33,7 @@ select bool_and(state = 'idle' and clock_timestamp() - query_start > interval '1
 
 
 def calls(db: Database, function: str = "await_results") -> int:
-    """How often the server has run this function; needs `count_calls`, and sessions that have told (autocommit)."""
+    """How often the server has run *function*. Needs `count_calls`, and counts only flushed statistics."""
     db.execute("select pg_stat_force_next_flush()")
     found = db.value("select calls from pg_stat_user_functions where funcname = %s", [function])
     return int(found or 0)
@@ -143,7 +143,7 @@ def test_a_result_that_was_kept_without_history_is_found(db: Database, service: 
     service(processes=1, handlers=HANDLERS, keep_history_days=0)
     conn = db.connect()
     assert enqueue(conn, "r.add_sync", {"a": 1, "b": 2}).result(conn, timeout=10) == 3
-    # Of a job that keeps nothing, whoever saw it live knows that it is done when it is gone.
+    # This job keeps no result. A waiter that has seen its row takes it as done when the row is gone.
     slow = enqueue(conn, "t.sleep", {"seconds": 0.5})
     assert slow.result(conn, timeout=10) is None
     with pytest.raises(JobUnknown):
@@ -154,7 +154,7 @@ def test_a_result_that_was_kept_without_history_is_found(db: Database, service: 
 
 
 async def test_two_hundred_waiters_are_woken_at_once_and_ask_nothing_meanwhile(db: Database, service: Start) -> None:
-    """Each waits on the database's word: while nothing ends nobody asks, and the end of all is a few questions."""
+    """Waiters send no query while no job ends, and only a few when all jobs end."""
     count_calls(db)
     service(processes=1, handlers=HANDLERS, concurrency=WAITERS)
     ids = add(db, "r.sleep", {"seconds": 4.0}, count=WAITERS)
@@ -183,12 +183,12 @@ async def test_a_waiter_of_its_own_asks_twice(db: Database, service: Start) -> N
             return await result_of(conn, one, timeout=30)
 
     assert await asyncio.gather(*map(alone, ids)) == ["slept"] * 10
-    # At its beginning, and when it was told; once more where the end was just under way.
+    # Each asks at its start and after the notification, and once more if the job was just ending.
     assert 20 <= calls(db) <= 40
 
 
 async def test_what_ends_at_once_is_not_missed(db: Database, service: Start) -> None:
-    """Jobs end while their waiters register: no such race may cost the seconds of the look that covers lost ones."""
+    """Jobs end while their waiters register. No waiter may need the slow poll to get its result."""
     service(processes=2, handlers=HANDLERS, concurrency=10)
     longest = 0.0
     rounds = 1500 if FULL else 80
@@ -247,7 +247,7 @@ def test_a_worker_that_dies_between_the_return_and_the_store_costs_a_run_and_no_
     [ours] = add(db, "r.sleep", {"seconds": 0.5})
     [plain] = add(db, "t.sleep", {"seconds": 0.5})
     db.wait_for("select count(*)::int from effects where note = 'start'", 2)
-    # Whoever stores an end of these two waits for this lock.
+    # A statement that ends one of these jobs waits for this lock.
     blocker = db.connect(autocommit=False)
     blocker.execute("select from supervisor.job where id = any (%s) for share", [[ours, plain]])
     db.wait_for("select count(*)::int from effects where note = 'done'", 2)

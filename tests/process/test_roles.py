@@ -70,7 +70,7 @@ def test_a_service_does_all_its_work_as_a_worker(db: Database, roles: Roles, ser
                " to_jsonb(d) || '{\"finished_at\": \"2020-02-02\"}')).* from supervisor.dead_letter d")  # fmt: skip
     db.execute("select supervisor.set_queue('limited', 2)")
     db.execute("insert into supervisor.job (kind, queue) values ('t.effect', 'lost')")
-    lost = Holder(db, lease_s=0.1)  # a supervisor of before: nobody renews its lease
+    lost = Holder(db, lease_s=0.1)  # a lost supervisor: its lease is not renewed
     assert len(lost.claim(lanes=[_lane("lost")]).jobs) == 1
     one = service(
         handlers=f"{MODULES},{BULK}",
@@ -166,7 +166,7 @@ def test_migrate_says_which_roles_it_granted_and_prints_what_it_would_run(db: Da
 def test_the_dashboard_works_with_a_role_that_may_only_look_or_also_act(
     db: Database, roles: Roles, service: Start, purpose: str
 ) -> None:
-    """Every page, and every order by its function; a reader's order is refused in words and changes nothing."""
+    """Every page and every command works. A reader's command is refused with a reason and changes nothing."""
     service(processes=1, queues="other")  # so that the pages have something to show
     [job] = enqueue_many(db.connect(), [NewJob("t.noop", in_=timedelta(hours=1))])
     db.execute("select supervisor.pause_queue('mail')")

@@ -25,7 +25,7 @@ def tables(db: Database) -> None:
 
 
 def start(service: Start, **options: Any) -> Service:
-    return service(**{"processes": 2, "handlers": HANDLERS, "retry_base_s": 0.01, **options})
+    return service(**{"processes": 1, "handlers": HANDLERS, "retry_base_s": 0.01, **options})
 
 
 def result(db: Database, job_id: int) -> Any:
@@ -47,7 +47,7 @@ def waits(db: Database, job_id: int, what: str) -> None:
 
 @pytest.mark.parametrize("kind", ["d.order", "d.order_sync"])
 def test_a_job_goes_on_where_its_process_died(db: Database, service: Start, kind: str) -> None:
-    start(service)
+    start(service, processes=2)
     for die in ("", "charge", "reserve", "ship"):  # one after the other: a death ends all runs of its worker
         [job_id] = enqueue(db, kind, {"die_after": die})
         assert result(db, job_id) == ["12.50", "0", "1", "2"], die
@@ -92,7 +92,7 @@ def test_a_step_is_tried_again_in_place(db: Database, service: Start) -> None:
     ],
 )
 def test_a_misused_step_ends_the_job_with_the_reason(db: Database, service: Start, how: str, reason: str) -> None:
-    start(service, processes=1)
+    start(service)
     [job_id] = enqueue(db, "d.misused", {"how": how})
     with pytest.raises(JobFailed) as failed:
         result(db, job_id)
@@ -171,14 +171,14 @@ def test_a_signal_that_never_came_can_come_before_a_retry(db: Database, service:
 
 
 def test_signals_and_waits_at_the_same_time_never_miss_each_other(db: Database, service: Start) -> None:
-    start(service, concurrency=20)
+    start(service, processes=2, concurrency=20)
     count = 100
     jobs = [enqueue(db, "d.approval", {"name": f"race {number}"})[0] for number in range(count)]
     with db.connect() as conn:
         conn.autocommit = True
         for number in range(count):
             signal(conn, f"race {number}", number)
-    assert [result(db, job_id) for job_id in jobs] == list(range(count))
+        assert [result_of(conn, job_id, timeout=30) for job_id in jobs] == list(range(count))
 
 
 def test_steps_beside_a_wait_go_on(db: Database, service: Start) -> None:
@@ -195,7 +195,7 @@ def test_steps_beside_a_wait_go_on(db: Database, service: Start) -> None:
 
 
 def test_gathered_jobs_give_their_results_in_order(db: Database, service: Start) -> None:
-    start(service)
+    start(service, processes=2)
     [job_id] = enqueue(db, "d.parent", {"count": 30})
     assert result(db, job_id) == str(sum(range(30)))
     assert db.value("select count(*) from effects where note like 'child %'") == 30
@@ -220,7 +220,7 @@ def test_a_gathered_job_fails(db: Database, service: Start) -> None:
 
 
 def test_cancelling_a_job_cancels_those_that_it_gathers(db: Database, service: Start) -> None:
-    start(service)
+    start(service, processes=2)
     [job_id] = enqueue(db, "d.slow_parent")
     wait_until(lambda: db.value("select count(*) from effects where note = 'start'") == 1, 10, "a child runs")
     waits(db, job_id, "jobs")
@@ -235,7 +235,7 @@ def test_cancelling_a_job_cancels_those_that_it_gathers(db: Database, service: S
 
 
 def test_a_dead_job_begins_again_where_it_is_told_to(db: Database, service: Start) -> None:
-    start(service, processes=1)
+    start(service)
     [job_id] = enqueue(db, "d.misused", {"how": "type"}, max_attempts=1)
     with pytest.raises(JobFailed, match="again"):
         result(db, job_id)

@@ -1,6 +1,7 @@
 """Jobs that shared a dying worker run alone next, and hold up the others no longer than they must."""
 
 from collections.abc import Callable
+from pathlib import Path
 
 from supervisor.runtime import exit_codes
 from tests.support.database import Database
@@ -11,7 +12,7 @@ Start = Callable[..., Service]
 
 
 def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db: Database, service: Start) -> None:
-    """Nobody is charged for the shared death; then the culprit dies alone and is charged, the others are done."""
+    """No job is charged for the shared death. Then the culprit dies alone and is charged, and the others finish."""
     neighbours = enqueue(db, "t.sleep", {"seconds": 1.0}, count=5)
     [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)
     one = service(processes=1, concurrency=6, retry_base_s=0.02)
@@ -33,9 +34,12 @@ def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db: Databas
     assert one.stop() == exit_codes.OK
 
 
-def test_a_suspect_does_not_idle_a_worker_for_as_long_as_a_long_job_runs(db: Database, service: Start) -> None:
-    """It once did: one crash among many, and each worker took no more jobs until its longest one had ended."""
-    [long] = enqueue(db, "t.sleep", {"seconds": 12.0})
+def test_a_suspect_does_not_idle_a_worker_for_as_long_as_a_long_job_runs(
+    db: Database, service: Start, tmp_path: Path
+) -> None:
+    """The worker goes on taking other jobs while the suspect waits for the long one to end."""
+    end = tmp_path / "end"
+    [long] = enqueue(db, "t.wait", {"file": str(end), "least_s": 12.0})
     one = service(processes=1, concurrency=4)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     [suspect] = enqueue(db, "t.effect", {"note": "alone"}, delay=3600)
@@ -45,6 +49,7 @@ def test_a_suspect_does_not_idle_a_worker_for_as_long_as_a_long_job_runs(db: Dat
     others = enqueue(db, "t.effect", count=10)
     wait_done(db, 10, 9)
     assert set(db.effects("done")) == set(others)
+    end.touch()
     wait_done(db, 12, 20)
     order = [
         row[0] for row in db.rows("select note from effects where job_id in (%s, %s) order by at", [long, suspect])

@@ -16,7 +16,7 @@ from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 TRACED = "tests.support.traced_handlers"
@@ -238,7 +238,7 @@ def test_a_killed_worker_loses_only_what_it_had_not_exported(db: Database, trace
 
 
 def test_what_is_left_is_exported_when_a_worker_leaves(db: Database, traced: Traced, file: Path) -> None:
-    """By an exporter that else exports once an hour, in the worker that is recycled and in the one that drains."""
+    """The exporter runs only once an hour. A recycled worker and a drained one must both flush it."""
     one = traced("late", max_jobs=10)
     first = enqueue(db, "o.sync", count=15)
     wait_done(db, 15)
@@ -254,8 +254,9 @@ def test_an_exporter_that_hangs_holds_up_no_job_and_no_drain(
     db: Database, traced: Traced, report: Callable[[str], None]
 ) -> None:
     one = traced("hanging", drain_timeout_s=10)
-    enqueue(db, "o.sync", count=3000)
-    wait_done(db, 3000)
+    count = 3000 if FULL else 1400  # each has two spans; the SDK queues 2,048, and the hanging export holds up to 512
+    enqueue(db, "o.sync", count=count)
+    wait_done(db, count)
     began = time.monotonic()
     assert one.stop() == exit_codes.OK
     took = time.monotonic() - began

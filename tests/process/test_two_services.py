@@ -12,17 +12,17 @@ Start = Callable[..., Service]
 ONE, OTHER = "tests.support.handlers", "tests.support.other_handlers"
 
 
-def both(service: Start, **settings: object) -> tuple[Service, Service]:
+def both(service: Start, processes: int = 1, **settings: object) -> tuple[Service, Service]:
     """Both services, each of which has heard of the other."""
-    one = service(handlers=ONE, processes=2, **settings)
-    other = service(handlers=OTHER, processes=2, **settings)
+    one = service(handlers=ONE, processes=processes, **settings)
+    other = service(handlers=OTHER, processes=processes, **settings)
     one.wait_event("kinds.foreign")
     other.wait_event("kinds.foreign")
     return one, other
 
 
 def test_each_job_is_claimed_once_by_the_service_that_knows_it(db: Database, service: Start) -> None:
-    one, other = both(service, health_port="auto")
+    one, other = both(service, processes=2, health_port="auto")
     kinds = ["t.noop", "o.noop"]
     for count in range(50):  # on an idle system, where either service may hear of each
         enqueue(db, kinds[count % 2])
@@ -46,7 +46,7 @@ def test_jobs_of_the_other_service_wake_nobody(db: Database, service: Start) -> 
 
 
 def test_a_job_behind_many_of_the_other_service_starts(db: Database, service: Start) -> None:
-    """While that one stands still, and is not yet taken for gone."""
+    """The other service is frozen, but does not count as gone yet."""
     one, other = both(service)
     for process in other.processes():
         os.kill(process.pid, signal.SIGSTOP)
@@ -65,7 +65,7 @@ def test_jobs_of_a_service_that_has_gone_are_unknown_until_it_is_back(db: Databa
     db.wait_for("select unknown_since is not null and lease is null from supervisor.job where id = %s", True, 10, [job])
     # As if it had been tried for long: the next time would be minutes away.
     db.execute("update supervisor.job set run_at = clock_timestamp() + interval '5 min' where id = %s", [job])
-    service(handlers=OTHER, lease_s=1)
+    service(handlers=OTHER, processes=1, lease_s=1)
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [job])
 
 

@@ -1,4 +1,4 @@
-"""What a worker has claimed and not started is kept neither by a handler that blocks its loop nor by a stop of it."""
+"""If a worker is blocked or stopped, other workers get the jobs that it has claimed and not started."""
 
 import os
 import signal
@@ -20,8 +20,8 @@ ENDED = "select count(*)::int from supervisor.history"
 @pytest.mark.timeout(150)
 @pytest.mark.parametrize("before", [0, 7])
 def test_others_run_what_a_blocked_worker_has_not_started(before: int, db: Database, service: Start) -> None:
-    """Jobs waited behind a handler that computes without awaiting, with another worker idle. With some *before* it, a
-    claim may be under way when the loop stops: its answer lies unread, and what it took is on no scoreboard."""
+    """A handler blocks its loop while another worker is idle. With jobs *before* it, a claim may be under way at
+    that moment. Its answer stays unread, so its jobs are on no scoreboard."""
     one = service(processes=2, concurrency=2, prefetch=8, lease_s=60)
     quick = NewJob("t.effect")
     enqueue_many(db.connect(), [*[quick] * before, NewJob("t.block", {"seconds": BLOCKED_S}), *[quick] * 20])

@@ -1,4 +1,4 @@
-"""Wake-ups: a stopped worker stalls nobody, and jobs start when they are due."""
+"""Wake-ups: a stopped worker stalls no other process, and jobs start when they are due."""
 
 import os
 import signal
@@ -28,7 +28,7 @@ PROMPT_S = within(0.25, busy_s=2.0)  # polls are a minute apart
 def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    """B03: one of 4 workers is stopped while 20,000 small transactions notify; then it goes on."""
+    """B03: one of 4 workers is stopped while thousands of small transactions notify. Then it goes on."""
     one = service(processes=4, concurrency=10, prefetch=10, health_port="auto")
     stopped = one.workers()[1]
     os.kill(stopped, signal.SIGSTOP)
@@ -41,7 +41,7 @@ def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
         db.wait_for("select count(*)::int <= 20 from supervisor.job", True, 120)
         drained_s = time.monotonic() - began
 
-        # More than three workers have hands for: the fourth takes of it as soon as it can.
+        # These are more jobs than three workers can hold, so the fourth takes some as soon as it can.
         long = enqueue(db, "t.sleep", {"seconds": 0.5}, count=300)
         goes_on = db.value("select clock_timestamp()")
         os.kill(stopped, signal.SIGCONT)
@@ -83,7 +83,7 @@ def test_a_delayed_job_starts_when_it_is_due(db: Database, service: Start, repor
 def test_a_retry_on_an_idle_system_starts_when_it_is_due(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    """Nobody is notified of a retry: once it waited for the next poll."""
+    """A retry sends no notification, and still must not wait for the next poll."""
     one = service(processes=2, poll_every_s=60)
     warm(db)
     late = []

@@ -1,8 +1,8 @@
 """The kinds that test services run.
 
-What a job did is written to the table `effects`, by a connection of its own that commits at
-once: it stays true whatever happens to the job or its worker afterwards. The notes: `start`
-before anything that may not end, `done` at the end.
+Each job writes what it did to the table `effects`, on a separate connection that commits at once. So the row stays,
+whatever happens to the job or its worker. The note `start` comes before anything that may not end, and `done` comes
+at the end.
 """
 
 import asyncio
@@ -19,20 +19,33 @@ import psycopg
 
 from supervisor import Cancel, Job, Retry, Snooze, handler
 
-_local = threading.local()
+
+class _Recorder:
+    """The connection on which one process writes effects. Threads share it, because a session costs more than a job."""
+
+    def __init__(self, conninfo: str) -> None:
+        self._conninfo = conninfo
+        self._lock = threading.Lock()
+        self._conn: psycopg.Connection[tuple[Any, ...]] | None = None
+
+    def write(self, job: Job, note: str) -> None:
+        with self._lock:
+            if self._conn is None or self._conn.closed:
+                self._conn = psycopg.connect(self._conninfo, autocommit=True, application_name="effects")
+            self._conn.execute(
+                "insert into effects (job_id, kind, attempt, pid, note) values (%s, %s, %s, %s, %s)",
+                [job.id, job.kind, job.attempt, os.getpid(), note],
+            )
+
+
+# The pid is part of the key: a connection and its lock must never be used on both sides of a fork.
+_recorders: dict[tuple[int, str], _Recorder] = {}
 
 
 def record(job: Job, note: str) -> None:
     """Write one effect and commit it."""
-    # Keyed by process too: a connection must never be used on both sides of a fork.
-    if getattr(_local, "pid", None) != os.getpid() or _local.conn.closed:
-        _local.conn = psycopg.connect(os.environ["EFFECTS_DATABASE_URL"], autocommit=True, application_name="effects")
-        _local.pid = os.getpid()
-    conn: psycopg.Connection[tuple[Any, ...]] = _local.conn
-    conn.execute(
-        "insert into effects (job_id, kind, attempt, pid, note) values (%s, %s, %s, %s, %s)",
-        [job.id, job.kind, job.attempt, os.getpid(), note],
-    )
+    conninfo = os.environ["EFFECTS_DATABASE_URL"]
+    _recorders.setdefault((os.getpid(), conninfo), _Recorder(conninfo)).write(job, note)
 
 
 @handler("t.noop")
@@ -64,9 +77,19 @@ def sleep_sync(job: Job, seconds: float) -> None:
     record(job, "done")
 
 
+@handler("t.wait")
+async def wait(job: Job, file: str, least_s: float = 0.0) -> None:
+    """Run for *least_s* seconds, and then until *file* exists."""
+    record(job, "start")
+    await asyncio.sleep(least_s)
+    while not os.path.exists(file):
+        await asyncio.sleep(0.1)
+    record(job, "done")
+
+
 @handler("t.stubborn")
 async def stubborn(job: Job, seconds: float) -> None:
-    """Run for its time whatever it is told."""
+    """Run for *seconds*, and ignore cancellation."""
     record(job, "start")
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
@@ -95,7 +118,7 @@ async def retry(job: Job, after: float, times: int = 1) -> None:
 
 @handler("t.snooze")
 async def snooze(job: Job, after: float, until: float) -> None:
-    """Put itself off until the time (seconds since 1970) has come."""
+    """Snooze until the Unix time *until*."""
     if time.time() < until:
         record(job, "snoozed")
         raise Snooze(after)
@@ -164,7 +187,9 @@ def exit_now_sync(job: Job, code: int = 7) -> None:
 async def allocate(job: Job, seconds: float) -> None:
     """Make and drop many objects, so that the garbage collector finds whatever a fork left behind."""
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    rounds = 0
+    while rounds < 2 or time.monotonic() < end:
+        rounds += 1
         kept = [[{"number": number} for number in range(200)] for _ in range(50)]
         kept[0].append({"cycle": kept})  # type: ignore[dict-item]
         del kept
@@ -175,7 +200,7 @@ async def allocate(job: Job, seconds: float) -> None:
 
 @handler("t.stubborn_sync")
 def stubborn_sync(job: Job, seconds: float) -> None:
-    """Run for its time in a thread and never look whether it was told to stop."""
+    """Run for *seconds* in a thread, and never check for cancellation."""
     record(job, "start")
     time.sleep(seconds)
     record(job, "done")
@@ -204,7 +229,7 @@ _leaked: list[bytearray] = []
 
 @handler("t.leak")
 def leak(job: Job, mib: int = 1, seconds: float = 0.1) -> None:
-    """Keep so much more memory with each run."""
+    """Leak *mib* MiB in each run."""
     _leaked.append(bytearray(b"x") * (mib * 2**20))
     time.sleep(seconds)
     record(job, "done")

@@ -1,4 +1,4 @@
-"""An application with hooks. HOOKS names a file of orders for its start hooks: fail, hang, block, or none."""
+"""An application with hooks. The file HOOKS holds what its start hooks do: fail, hang, block, or none."""
 
 import asyncio
 import contextvars

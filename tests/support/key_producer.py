@@ -28,7 +28,7 @@ _DONE: Final = "update asked set committed = clock_timestamp() where job_id = %s
 
 
 def produce(conninfo: str, number: int, jobs: int, seed: int) -> None:
-    """Add so many jobs, and as many again that are rolled back one time in five."""
+    """Commit *jobs* jobs. One transaction in five is rolled back and does not count."""
     rng = random.Random(seed * 1000 + number)
     with psycopg.connect(conninfo, autocommit=True, application_name="key producer") as conn:
         added = 0

@@ -1,4 +1,4 @@
-"""Kinds that say the database's address, password and all, in every way a program does by mistake."""
+"""Kinds that leak the database's address and password, in every way that a program does by mistake."""
 
 import logging
 import os

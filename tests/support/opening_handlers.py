@@ -1,6 +1,6 @@
-"""A module of handlers that opens at its import what OPENS names, as users' modules do.
+"""Handlers whose import opens the resources that OPENS names, as users' modules do.
 
-`o.asks` answers through what was opened: its own job's number, or somebody else's.
+`o.asks` sends its job's id through the pool, and notes whether the same id comes back.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Handlers that do to their process what no handler should, and what some library once did."""
+"""Handlers that harm their process, in ways that real libraries do."""
 
 import asyncio
 import gc
@@ -52,14 +52,14 @@ async def fork_and_die(job: Job, seconds: float) -> None:
 
 @handler("p.background")
 def background(job: Job, seconds: float) -> None:
-    """A grandchild whose parent is gone, with the log and everything else in its hands."""
+    """Leave an orphaned grandchild that holds the log and all other descriptors."""
     subprocess.run(["/bin/sh", "-c", f"sleep {seconds} &"], close_fds=False, check=True)
     record(job, "done")
 
 
 @handler("p.zombies")
 def zombies(job: Job, count: int) -> None:
-    """Children that end and that nobody waits for."""
+    """Start children and never wait for them."""
     for _ in range(count):
         _fork_child(0)
     _kept.append(subprocess.Popen(["/bin/true"]))
@@ -79,7 +79,7 @@ async def signals(job: Job) -> None:
 
 @handler("p.sigchld")
 async def sigchld(job: Job) -> None:
-    """A handler of its own that takes away every child's exit code."""
+    """Install a signal handler that reaps every child."""
 
     def take(*_: object) -> None:
         try:
@@ -145,7 +145,7 @@ async def close_loop(job: Job) -> None:
 
 @handler("p.cancel_all")
 async def cancel_all(job: Job) -> None:
-    """As the end of many a script does."""
+    """Cancel all tasks, as many scripts do at their end."""
     record(job, "start")
     for one in asyncio.all_tasks():
         one.cancel()
@@ -154,7 +154,7 @@ async def cancel_all(job: Job) -> None:
 
 @handler("p.cancel_for_ever")
 async def cancel_for_ever(job: Job) -> None:
-    """It does not let the worker leave either."""
+    """Cancel all tasks again and again, so that the worker cannot drain."""
     record(job, "start")
     while True:
         try:
@@ -205,7 +205,7 @@ async def recurse(job: Job) -> None:
 
 @handler("p.no_memory")
 def no_memory(job: Job) -> None:
-    """Ask for more than it allowed itself."""
+    """Lower the memory limit, then exceed it."""
     before = resource.getrlimit(resource.RLIMIT_AS)
     with open("/proc/self/statm", encoding="ascii") as file:
         pages = int(file.read().split()[0])
@@ -250,7 +250,7 @@ class _Long(Exception):
 
 @handler("p.long_error")
 async def long_error(job: Job, megabytes: int) -> None:
-    """A long text, with what a database does not take, and a cause as long."""
+    """Raise a long error with a long cause. Both have characters that PostgreSQL refuses."""
     text = "é\x00\ud800\U0001f600x" * (megabytes * 200_000)
     try:
         raise _Long(lambda: text)

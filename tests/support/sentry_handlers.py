@@ -11,6 +11,7 @@ from sentry_sdk.transport import Transport
 
 from supervisor import Batch, Cancel, Job, Retry, Snooze, handler
 from supervisor.sentry import SupervisorIntegration
+from tests.support.sizes import FULL
 
 
 class ToFile(Transport):
@@ -29,7 +30,12 @@ class ToFile(Transport):
         self._kept.clear()
 
 
-sentry_sdk.init(dsn="https://key@localhost/1", transport=ToFile, integrations=[SupervisorIntegration()])
+sentry_sdk.init(
+    dsn="https://key@localhost/1",
+    transport=ToFile,
+    integrations=[SupervisorIntegration()],
+    auto_enabling_integrations=FULL,  # they import every installed library that Sentry knows
+)
 
 
 async def _end(how: str) -> None:

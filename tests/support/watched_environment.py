@@ -1,4 +1,4 @@
-"""Run a module of Python's, and write down when it changes its environment beside other threads.
+"""Run a Python module, and note each change of its environment while other threads exist.
 
 python -m tests.support.watched_environment FILE python -m MODULE ARGUMENT ...
 """

@@ -1,9 +1,9 @@
 """Trees of other releases, each a directory whose `supervisor` is that release and whose `tests` are these.
 
     previous   the published release: its commit, or what TEST_UPGRADE_FROM names
-    older      this package, said to be 0.0.9
-    renewed    this package, said to be 9.0.0, with a function changed and no migration more
-    newer      this package, said to be 9.1.0, with one migration more, which only adds
+    older      this package, as version 0.0.9
+    renewed    this package, as version 9.0.0, with a function changed and no migration more
+    newer      this package, as version 9.1.0, with one migration more, which only adds
 
 A clone without that commit cannot run these tests: they fail, and say how to get it.
 """
@@ -58,17 +58,18 @@ class Release:
         )  # fmt: skip
 
     def producer(self, db: Database, kind: str, seconds: float, pause_s: float) -> subprocess.Popen[str]:
-        """Enqueue with its client for so long; the ids are on its standard output."""
+        """Enqueue with its client for *seconds*, and until `communicate`; the ids are on its standard output."""
         return self._started(db, "tests.upgrade.producer", kind, seconds, pause_s)
 
     def publisher(self, db: Database, topic: str, seconds: float, pause_s: float) -> subprocess.Popen[str]:
-        """Publish with its client for so long; the ids of the events are on its standard output."""
+        """Publish with its client for *seconds*, and until `communicate`; the ids are on its standard output."""
         return self._started(db, "tests.upgrade.publisher", topic, seconds, pause_s)
 
     def _started(self, db: Database, module: str, what: str, seconds: float, pause_s: float) -> subprocess.Popen[str]:
-        return subprocess.Popen(
+        return warm.Popen(
             [sys.executable, "-m", module, what, str(seconds), str(pause_s)],
-            cwd=self.root, env=Service(db, root=self.root).env, stdout=subprocess.PIPE, text=True,
+            cwd=self.root, env=Service(db, root=self.root).env,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
 
 
@@ -128,7 +129,8 @@ def newer() -> Release:
 
 
 def _copy(root: Path, version: str) -> Path:
-    shutil.copytree(ROOT / "supervisor", root / "supervisor", ignore=shutil.ignore_patterns("__pycache__"))
+    # The bytecode comes along and stays valid. Only files that another process is still writing are left out.
+    shutil.copytree(ROOT / "supervisor", root / "supervisor", ignore=shutil.ignore_patterns("*.pyc.*"))
     (root / "tests").symlink_to(ROOT / "tests")
     file = root / "supervisor/runtime/version.py"
     text = file.read_text()

@@ -17,6 +17,7 @@ from tests.support.sizes import FULL
 from tests.upgrade import releases
 
 BOTH_RUN_S = 120.0 if FULL else 2.0
+PAUSE_S = 0.01 if FULL else 0.04
 TOPIC = "upgrade"
 _TROUBLE = ("refused", "parked", "lease_passed", "broker.down", "unreachable", "failed")
 
@@ -30,7 +31,7 @@ def nats(tmp_path: Path) -> Iterator[Nats]:
 
 
 def trouble(role: Role) -> list[object]:
-    # A loaded machine's late renewal is no trouble: what it would lead to is looked for.
+    # A late renewal on a busy machine does not count, but a lost lease does.
     return [event for event in role.events() if event["level"] == "error" or event["event"].endswith(_TROUBLE)]
 
 
@@ -38,7 +39,7 @@ def trouble(role: Role) -> list[object]:
 async def test_relays_and_consumers_of_both_releases_share_the_work_during_a_migration(
     blank_db: Database, nats: Nats
 ) -> None:
-    """Nobody dies, so each event is published once; per key in order; and each is one job."""
+    """No process dies, so each event is published once, in the order of its key, and becomes one job."""
     db = blank_db
     old, new = releases.previous(), releases.newer()
     print(f"old: {old.what}; new: {new.what}")
@@ -64,8 +65,8 @@ async def test_relays_and_consumers_of_both_releases_share_the_work_during_a_mig
         for role in before:
             role.wait_event("broker.connected", 40)
         publishers = [
-            old.publisher(db, TOPIC, BOTH_RUN_S + 1, 0.01),
-            new.publisher(db, TOPIC, BOTH_RUN_S, 0.01),
+            old.publisher(db, TOPIC, BOTH_RUN_S + 1, PAUSE_S),
+            new.publisher(db, TOPIC, BOTH_RUN_S, PAUSE_S),
         ]
         db.wait_for("select count(*) > 50 from supervisor.job", True, 30)
         migrated = new.command(db, "migrate")
@@ -94,14 +95,14 @@ async def test_relays_and_consumers_of_both_releases_share_the_work_during_a_mig
             assert role.stop() == exit_codes.OK
         db.wait_for(shares, [64], 20)
 
-        # Old ones that are started only now say so, and work; so does the other release's going.
+        # Old ones that start only now log the newer schema, and take over when the new ones stop.
         late = [start(old, "relay"), start(old, "consume")]
         for role in late:
             assert str(known_version() + 1) in role.wait_event("schema.newer")["reason"]
         db.wait_for(shares, [32, 32], 20)
         for role in after:
             assert role.stop() == exit_codes.OK
-        made += old.publisher(db, TOPIC, 0.2, 0.01).communicate(timeout=30)[0].split()
+        made += old.publisher(db, TOPIC, 0.2, PAUSE_S).communicate(timeout=30)[0].split()
         db.wait_for("select count(*)::int from supervisor.job", len(made), 30)
         for role in late:
             assert role.stop() == exit_codes.OK

@@ -16,8 +16,9 @@ from tests.support.sizes import FULL
 from tests.upgrade import releases
 
 BOTH_RUN_S = 120.0 if FULL else 2.0
+PAUSE_S = 0.02 if FULL else 0.05
 KNOWN = known_version()
-# What tells of an error that comes again and again, whoever logs it.
+# Log events with these endings report errors that repeat.
 _LOOPS = ("refused", "failed", "part_ended", "unreachable", "delayed")
 
 Start = Callable[..., Service]
@@ -53,13 +54,13 @@ def everything(db: Database) -> list[Any]:
 
 
 def trouble(service: Service) -> list[Any]:
-    # Jobs that fail as they were told to are no trouble of the service's.
+    # Some jobs fail on purpose.
     said = [event for event in service.log if event["event"] not in ("job.failed", "job.dead")]
     return [event for event in said if event["event"].endswith(_LOOPS) or event.get("level") == "error"]
 
 
 @pytest.mark.timeout(600 if FULL else 120)
-def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, start: Start) -> None:
+def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, start: Start, tmp_path: Path) -> None:
     db = blank_db
     db.execute(
         "create table effects (job_id bigint, kind text, attempt int, pid int, at timestamptz default now(), note text)"
@@ -76,21 +77,22 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
     [dead] = enqueue(db, "t.fail", max_attempts=1)
     [cancelled, later] = enqueue(db, "t.effect", count=2, delay=3600.0)
     again = enqueue(db, "t.fail", {"times": 2}, count=5)
-    # Between the old workers and this, so that it is running while the schema changes.
-    running = enqueue(db, "t.sleep", {"seconds": 2.0}, count=4)
+    end = tmp_path / "end"
+    running = enqueue(db, "t.wait", {"file": str(end)}, count=4)  # they run while the schema changes
     [strange] = enqueue(db, "release.nine.only")
     assert old.command(db, "jobs", "cancel", str(cancelled)).returncode == 0
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[dead])
 
     producers = [
-        old.producer(db, "t.effect", BOTH_RUN_S + 1, 0.02),
-        new.producer(db, "t.effect_sync", BOTH_RUN_S, 0.02),
+        old.producer(db, "t.effect", BOTH_RUN_S + 1, PAUSE_S),
+        new.producer(db, "t.effect_sync", BOTH_RUN_S, PAUSE_S),
     ]
     db.wait_for("select count(*) > 50 from effects", True)
     migrated = new.command(db, "migrate")
     assert migrated.returncode == 0, migrated.stderr
     assert f"from version {old.schema_version} to {KNOWN + 1}" in migrated.stdout
+    end.touch()
     newer = [start(db, new), start(db, new)]
     for service in newer:
         service.wait_ready()
@@ -109,7 +111,7 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
     left: dict[int, str] = dict(db.rows("select id, status from supervisor.jobs where status <> 'done'"))
     assert left == {dead: "dead", cancelled: "cancelled", later: "queued", strange: "queued"}
     assert db.value("select sum(crashes)::int from supervisor.jobs") == 0
-    # What nobody here will take is said and shown.
+    # The job of an unknown kind shows why it waits.
     assert "release.nine.only" in db.value("select last_error from supervisor.jobs where id = %s", [strange])
     for service in (*older, *newer):
         assert trouble(service) == []
