@@ -74,7 +74,7 @@ def _usable(conn: Any, sync: Any) -> Any:
                 "pass session.connection(bind_arguments={...}), awaited if it is async",
             ) from None
     if dialect != "postgresql":
-        raise InvalidJob("conn", f"is SQLAlchemy's for {dialect}: must be PostgreSQL")
+        raise InvalidJob("conn", f"is a SQLAlchemy connection to {dialect}: must be PostgreSQL")
     return conn
 
 

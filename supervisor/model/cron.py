@@ -141,9 +141,9 @@ class Timetable:
             next(parsed)
         except (CronSimError, ValueError, AssertionError, RecursionError) as error:
             problem = str(error).lower() or "cannot be read"
-            raise InvalidSchedule("cron", f"is no cron expression: {problem} ({_FORM})") from None
+            raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({_FORM})") from None
         except StopIteration:
-            raise InvalidSchedule("cron", "never comes true: no such day within fifty years") from None
+            raise InvalidSchedule("cron", "is never due: no such day within fifty years") from None
 
     def after(self, moment: datetime) -> datetime | None:
         """The first tick later than *moment* (aware), in UTC; None if there is none within fifty years."""
@@ -303,7 +303,7 @@ def check_zone(zone: object) -> tzinfo:
             return ZoneInfo(zone)
     except (KeyError, ValueError, OSError):
         pass
-    raise InvalidSchedule("tz", f"{zone[:60]!r} is no time zone that is known here (names are as in Europe/Paris)")
+    raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
 
 
 def check_missed(missed: object) -> int:

@@ -92,7 +92,7 @@ class Hook:
                 continue
             if one.default is one.empty:
                 raise InvalidHook(
-                    self.name, f"nothing gives it {one.name!r}: a default such as some_start_hook.provided is missing"
+                    self.name, f"nothing provides {one.name!r}: a default such as some_start_hook.provided is missing"
                 )
 
     @property

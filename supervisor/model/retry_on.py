@@ -31,9 +31,9 @@ def check_retry_on(given: object) -> RetryOn:
         raise ValueError(f"retry_on must map exception classes to waits, not be a {type(given).__name__}")
     for error, wait in given.items():
         if not (isinstance(error, type) and issubclass(error, BaseException)):
-            raise ValueError(f"retry_on: {error!r} is no exception class")
+            raise ValueError(f"retry_on: {error!r} is not an exception class")
         if issubclass(error, _DECIDE_THEMSELVES):
-            raise ValueError(f"retry_on: {error.__name__} says itself what happens to the job")
+            raise ValueError(f"retry_on: {error.__name__} already decides what happens to the job")
         if wait is not None and not isinstance(wait, Backoff) and (isinstance(wait, type) or not callable(wait)):
             raise ValueError(
                 f"retry_on: {error.__name__} needs a Backoff, a function of the attempt, or None for no further attempt"

@@ -115,7 +115,7 @@ class Signature:
             plain = checked.model_dump(mode="json", include=include, by_alias=True, round_trip=True, warnings=False)
         except ValidationError as error:
             for name in values.keys() & self.provided.keys():
-                reason = f"the start hook {self.provided[name].name} gives it in the worker: leave it out"
+                reason = f"the start hook {self.provided[name].name} provides it in the worker: leave it out"
                 raise InvalidJob(f"payload.{name}", reason) from None
             raise InvalidJob(*_first_problem(error)) from None
         except Exception as error:  # validators and serializers are the user's code

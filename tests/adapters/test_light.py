@@ -31,6 +31,6 @@ def test_nothing_is_imported_that_was_not() -> None:
         "connection, or a SQLAlchemy Connection, Session, AsyncConnection or AsyncSession, not object",
         "[]",
         "['base', 'psycopg', 'steps']",
-        "job refused: conn: is SQLAlchemy's for sqlite: must be PostgreSQL",
+        "job refused: conn: is a SQLAlchemy connection to sqlite: must be PostgreSQL",
         "False",
     ]

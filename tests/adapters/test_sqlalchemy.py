@@ -248,7 +248,7 @@ def test_what_cannot_be_used(engine: Engine) -> None:
     lite = create_engine("sqlite://")
     with (
         lite.connect() as conn,
-        pytest.raises(InvalidJob, match="conn: is SQLAlchemy's for sqlite: must be PostgreSQL"),
+        pytest.raises(InvalidJob, match="conn: is a SQLAlchemy connection to sqlite: must be PostgreSQL"),
     ):
         enqueue(conn, "adapters.mail", {})
     with Session(lite) as session, pytest.raises(InvalidJob, match="sqlite"):

@@ -103,7 +103,7 @@ def test_what_cannot_be_is_refused_and_the_transaction_goes_on(db: Database, giv
         ("'n', 'k', '* * * * *', options => '{\"start_within\": 0}'", "start_within must be above 0"),
         ("'n', 'k', '* * * * *', '[]'", "payload must be a JSON object, not array"),
         ("'n', null, '* * * * *'", "kind must be 1 to 128 bytes long, not null"),
-        ("'n', 'k', '* * * * *', tz => 'posix/UTC'", "tz is 'posix/UTC', no time zone"),
+        ("'n', 'k', '* * * * *', tz => 'posix/UTC'", "tz is 'posix/UTC', which is not a known time zone"),
         ("'n', 'k', null", "cron, tz, missed and options must not be null"),
     ],
 )

@@ -326,7 +326,7 @@ def test_paused_and_resumed(db: Database) -> None:
 
 BAD_ORDERS = [
     ("set_schedule('k')", "nothing to set"),
-    ("set_schedule('k', cron => '61 * * * *')", "cron is no cron expression: bad minute"),
+    ("set_schedule('k', cron => '61 * * * *')", "cron is not a cron expression: bad minute"),
     ("set_schedule('k', cron => '* * * *')", "cron has 4 fields"),
     ("set_schedule('k', cron => '')", "cron has 0 fields"),
     ("set_schedule('k', cron => '0 0 30 2 *')", "bad day-of-month"),
@@ -401,7 +401,7 @@ def test_the_database_and_the_service_refuse_the_same_expressions(db: Database) 
         except InvalidSchedule as error:
             problem = error.reason
             refused += 1
-        if (problem is None) != (said[text] is None) and "never comes true" not in (problem or ""):
+        if (problem is None) != (said[text] is None) and "is never due" not in (problem or ""):
             differ.append((text, problem, said[text]))
     assert differ == []
     assert 200 < refused < 1200

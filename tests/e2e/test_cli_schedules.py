@@ -84,7 +84,7 @@ def test_what_is_listed_next_is_what_is_planned(cli: Cli, db: Database) -> None:
 def test_bad_orders_are_refused_before_the_database_is_asked(tmp_path: Path) -> None:
     away = Cli(tmp_path, SUPERVISOR_DATABASE_URL="postgresql://nobody@127.0.0.1:1/none")
     for words, named in [
-        (["set", "k", "--cron", "61 * * * *"], "schedule refused: cron: is no cron expression: bad minute"),
+        (["set", "k", "--cron", "61 * * * *"], "schedule refused: cron: is not a cron expression: bad minute"),
         (["set", "k", "--tz", "Mars/Phobos"], "schedule refused: tz: 'Mars/Phobos'"),
         (["set", "k", "--missed", "all"], "schedule refused: missed: "),
         (["set", "k"], "nothing to set"),

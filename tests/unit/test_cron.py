@@ -397,7 +397,7 @@ def test_a_line_of_a_crontab_is_read_as_it_was_meant(line: str, expression: str,
         ("@every 5m", "cron", "not a time"),
         ("@dayly", "cron", "known are @yearly"),
         ("0 3 * * * /usr/bin/backup --all", "cron", "a command does not belong here"),
-        ("CRON_TZ=Mars/Base 0 3 * * *", "tz", "no time zone"),
+        ("CRON_TZ=Mars/Base 0 3 * * *", "tz", "not a known time zone"),
     ],
 )
 def test_a_line_that_names_no_times_is_refused_with_what_to_write(line: str, field: str, reason: str) -> None:

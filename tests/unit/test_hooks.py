@@ -56,7 +56,9 @@ def test_what_a_hook_makes_is_no_part_of_the_payload() -> None:
         return f"{url} {http.name} {lang}"
 
     assert fetch.encode("u") == '{"url":"u"}'
-    with pytest.raises(InvalidJob, match=r"payload.http: the start hook .*client gives it in the worker: leave it out"):
+    with pytest.raises(
+        InvalidJob, match=r"payload.http: the start hook .*client provides it in the worker: leave it out"
+    ):
         fetch.encode("u", http=Client())
     with pytest.raises(InvalidJob, match="takes 1 positional"):
         fetch.encode("u", "fr")  # by position, `lang` is not the second parameter of the function either
@@ -79,7 +81,7 @@ def test_a_forgotten_parameter_says_what_fills_it() -> None:
 
 
 def test_what_cannot_be_a_hook_is_refused_at_import() -> None:
-    with pytest.raises(InvalidHook, match="nothing gives it 'url'"):
+    with pytest.raises(InvalidHook, match="nothing provides 'url'"):
 
         @on_worker_start
         def needs(url: str) -> None: ...

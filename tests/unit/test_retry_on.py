@@ -81,12 +81,12 @@ def test_the_jobs_own_timeout_is_a_timeout_error() -> None:
     ("retry_on", "reason"),
     [
         ([ValueError], "must map exception classes to waits, not be a list"),
-        ({"ValueError": None}, "'ValueError' is no exception class"),
-        ({int: None}, "is no exception class"),
-        ({ValueError(): None}, "is no exception class"),
+        ({"ValueError": None}, "'ValueError' is not an exception class"),
+        ({int: None}, "is not an exception class"),
+        ({ValueError(): None}, "is not an exception class"),
         ({ValueError: 60}, "ValueError needs a Backoff, a function"),
         ({ValueError: Backoff}, "ValueError needs a Backoff, a function"),
-        ({Retry: None}, "Retry says itself what happens"),
+        ({Retry: None}, "Retry already decides what happens"),
     ],
 )
 def test_what_cannot_be_is_refused_when_the_handler_is_declared(retry_on: Any, reason: str) -> None:

@@ -75,7 +75,7 @@ class Release:
 
 @cache
 def _place() -> Path:
-    """Where the trees are until these tests end: each is made once, and imported once (tests/support/warm.py)."""
+    """Where the trees are until these tests end: each is made once, and imported once (tests/support/warm)."""
     made = Path(tempfile.mkdtemp(prefix="releases-")).resolve()
     atexit.register(shutil.rmtree, made, ignore_errors=True)
     return made

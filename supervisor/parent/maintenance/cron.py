@@ -204,7 +204,7 @@ def _planned(entry: Open) -> NextDue:
         next_at = _timetable(entry.cron, entry.tz).after(entry.now)
     except InvalidSchedule as error:
         return NextDue(entry, None, f"{error.field}: {error.reason}")
-    return NextDue(entry, next_at, "cron: never comes true within fifty years" if next_at is None else None)
+    return NextDue(entry, next_at, "cron: is never due within fifty years" if next_at is None else None)
 
 
 def _due(entry: Open) -> Due | str:

@@ -51,14 +51,14 @@ begin
             -- Names become numbers. Then each term is a number, a range or a star, with or without a step.
             v_match := regexp_match(v_term, '^(?:([*])|([A-Z]{3}|' || v_number || ')(?:-([A-Z]{3}|' || v_number || '))?)(?:/(' || v_number || '))?$');
             if v_match is null then
-                return format('cron is no cron expression: bad %s', c_names[i]);
+                return format('cron is not a cron expression: bad %s', c_names[i]);
             end if;
             for n in 2 .. 3 loop
                 if v_match[n] ~ '^[A-Z]' then
                     v_match[n] := case when i = 5 then array_position(c_months, v_match[n])
                                        when i = 6 then array_position(c_days, v_match[n]) - 1 end;
                     if v_match[n] is null then
-                        return format('cron is no cron expression: bad %s', c_names[i]);
+                        return format('cron is not a cron expression: bad %s', c_names[i]);
                     end if;
                 end if;
             end loop;
@@ -68,7 +68,7 @@ begin
                            when v_match[3] is not null then v_match[3]::integer
                            when v_match[4] is not null then c_highs[i] else v_low end;
             if v_low < c_lows[i] or v_high > c_highs[i] or v_low > v_high or v_step = 0 then
-                return format('cron is no cron expression: bad %s', c_names[i]);
+                return format('cron is not a cron expression: bad %s', c_names[i]);
             end if;
             if i = 4 then
                 v_first := least(v_first, v_low);
@@ -80,7 +80,7 @@ begin
     -- If the day or the weekday begins with a star, both must match.
     if (v_fields[4] like '*%' or v_fields[6] like '*%')
        and v_first > (select max((array[31,29,31,30,31,30,31,31,30,31,30,31])[m]) from unnest(v_months) m) then
-        return 'cron is no cron expression: bad day-of-month';
+        return 'cron is not a cron expression: bad day-of-month';
     end if;
     return null;
 end
@@ -378,7 +378,7 @@ begin
     if p_tz <> 'UTC' and not exists (select from {schema}.schedule s where s.tz = p_tz)
        and (p_tz ~ '^(posix|right)/|^(localtime|posixrules|Factory)$'
             or not exists (select from pg_timezone_names z where z.name = p_tz)) then
-        raise exception 'tz is %, no time zone that is known here', quote_literal(p_tz) using errcode = '22023';
+        raise exception 'tz is %, which is not a known time zone', quote_literal(p_tz) using errcode = '22023';
     end if;
     if p_missed not between 0 and 1000 then
         raise exception 'missed is %, must be 0 to 1000', p_missed using errcode = '22023';
