@@ -133,3 +133,19 @@ def test_a_look_reads_few_of_many_schedules(db: Database) -> None:
     text = statement("open_schedules", "supervisor")
     assert list(look(db)) == ["n1"]
     assert buffers(conn, lambda conn: conn.execute(text, {"most": 1000})) < 30
+
+
+@pytest.mark.parametrize("analyzed", [False, True])
+def test_firing_one_schedule_does_not_read_all_that_are_due_with_it(db: Database, analyzed: bool) -> None:
+    db.execute("select supervisor.add_schedule('n' || n, 'k', '* * * * *') from generate_series(1, 500) n")
+    if analyzed:
+        db.execute("analyze supervisor.schedule")
+    db.execute("update supervisor.schedule set next_at = '2020-01-01'")
+    revision = db.value("select revision from supervisor.schedule where name = 'n500'")
+    conn = db.connect(autocommit=False)
+
+    fire = "select job from supervisor.fire_ticks('n500', %s, '2020-01-01', '{2020-01-01}', 0, now())"
+    assert conn.execute(fire, [revision]).fetchall() == [(1,)]
+
+    read = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'schedule'"
+    assert conn.execute(read).fetchone()[0] < 10

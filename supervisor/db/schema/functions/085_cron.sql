@@ -216,7 +216,8 @@ declare
 begin
     select s.* into v_row from {schema}.schedule s
      where s.name = p_name and s.revision = p_revision and s.next_at = p_at and p_at <= v_now
-       and s.paused_at is null and s.retired_at is null
+       -- Not `is null`: the planner could then use schedule_next, and read every entry that is due at this time.
+       and num_nonnulls(s.paused_at, s.retired_at) = 0
        for no key update skip locked;
     if not found or v_now < any (p_ticks) then
         return;
