@@ -30,7 +30,7 @@ def test_nothing_is_imported_that_was_not() -> None:
         "job refused: conn: must be a psycopg Connection or AsyncConnection, an asyncpg Connection, a Django "
         "connection, or a SQLAlchemy Connection, Session, AsyncConnection or AsyncSession, not object",
         "[]",
-        "['base', 'psycopg', 'steps']",
+        "['base', 'operation', 'psycopg']",
         "job refused: conn: is a SQLAlchemy connection to sqlite: must be PostgreSQL",
         "False",
     ]
