@@ -22,6 +22,7 @@ report.py, chart.py  their results          jobs.py      the handlers that are r
 care.py    partitions and indexes, renewed under load
 job_cost.py  the profile of a job in a running service
 waiting.py jobs that wait in a step         workload.py  what jobs carry and do
+versus.py  this tree against a commit       ports.py     free ports for servers
 
 To add a bench, write a module with HELP, `arguments(parser)` and `run(options, say) -> Report`. List it in __main__.py
 and suite.toml, and add a tiny run of it to tests/bench.

@@ -11,7 +11,6 @@ when the block ends. A bench that is killed leaves bench-pg-* in the temporary d
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -22,6 +21,7 @@ from typing import Any, Final, Self
 import psycopg
 
 from bench import machine
+from bench.ports import free_port
 from supervisor.db.embedded.installation import AsUser, find_programs, server_account
 from supervisor.db.schema.migrate import migrate
 
@@ -55,7 +55,7 @@ class BenchServer:
         self._account = server_account()
         self.programs = find_programs(VERSION, self._account)
         self.home = Path(tempfile.mkdtemp(prefix="bench-pg-", dir=directory))
-        self.port = _free_port()
+        self.port = free_port()
         self._process: subprocess.Popen[bytes] | None = None
         self._has_template = False
 
@@ -154,10 +154,3 @@ class BenchServer:
                 self._process.send_signal(signal.SIGQUIT)
                 self._process.wait(10)
         shutil.rmtree(self.home, ignore_errors=True)
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port

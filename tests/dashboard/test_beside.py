@@ -14,6 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
+from bench.ports import free_port
 from supervisor.dashboard import dashboard_app
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
@@ -130,9 +131,7 @@ def test_it_is_there_while_the_database_is_away(blank_db: Database, service: Cal
 
 
 def _nowhere(conninfo: str) -> str:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return re.sub(r"port=\d+", f"port={free.getsockname()[1]}", conninfo)
+    return re.sub(r"port=\d+", f"port={free_port()}", conninfo)
 
 
 # -- mounted ----------------------------------------------------------------------------
@@ -141,9 +140,7 @@ def _nowhere(conninfo: str) -> str:
 @contextmanager
 def shop(db: Database, mount: str, **env: str) -> Iterator[httpx.Client]:
     """An application with the dashboard in it."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     base = {key: value for key, value in Service(db).env.items() if key != "SUPERVISOR_HEALTH_PORT"}
     process = warm.Popen(
         [sys.executable, "-m", "tests.support.mounted", str(port)], cwd=ROOT, env={**base, "MOUNT": mount, **env}

@@ -1,12 +1,12 @@
 """Fixtures of tests/deploy: the engine, and the shipped compose file brought up with it."""
 
 import os
-import socket
 import subprocess
 from collections.abc import Callable, Iterator
 
 import pytest
 
+from bench.ports import free_port
 from tests.deploy.engine import docker, images
 from tests.deploy.engine.debian import NotHad
 from tests.deploy.stack import Stack, clean_copy
@@ -24,12 +24,6 @@ def engine() -> set[str]:
         return images.ensure()
     except (NotHad, OSError, subprocess.CalledProcessError) as error:
         missing(f"a Docker engine: start one, or run `python -m tests.deploy.engine images` as root ({error})")
-
-
-def free_port() -> int:
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        return int(one.getsockname()[1])
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,10 @@ from typing import Final
 
 import pytest
 
+from bench.ports import free_port
 from supervisor import enqueue
 from tests.deploy.shipped import ROOT
 from tests.support import systemd
-from tests.support.brokers import free_port
 from tests.support.database import Database
 from tests.support.systemd import Manager
 from tests.support.waiting import wait_until

@@ -3,7 +3,6 @@
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.ports import free_port
 from supervisor import result_of
 from tests.support import warm
 from tests.support.database import Database
@@ -112,8 +112,7 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
 def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Terminals) -> None:
     page = blocks("agents.md", terminals.place)
     parrot = terminals.place / "parrot.py"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = str(free.getsockname()[1])
+    port = str(free_port())
     parrot.write_text(parrot.read_text().replace("8400", port))
     settings, service = page["service"].replace("8400", port).splitlines()
     terminals.env |= dict(setting.split("=", 1) for setting in settings.removeprefix("export ").split())

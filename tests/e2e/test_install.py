@@ -12,9 +12,9 @@ from urllib.request import urlopen
 
 import pytest
 
+from bench.ports import free_port
 from supervisor.runtime import exit_codes
 from supervisor.runtime.package import extra_command
-from tests.support.brokers import free_port
 from tests.support.database import Database
 from tests.support.packages import ROOT, NewUser, repository, run, wheel
 from tests.support.sizes import FULL

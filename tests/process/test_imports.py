@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from bench.ports import free_port
 from supervisor.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
@@ -120,9 +121,7 @@ def test_what_can_be_shared_or_is_closed_again_is_imported_once(db: Database, st
 
 def test_a_server_that_only_one_process_can_be_stays_where_it_is(db: Database, start: Start) -> None:
     """A second import would find its address taken, and no worker but the first would start."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     one = start(processes=2, env={"OPENS": "server", "OPENS_AT": str(port)})
     one.wait_workers(2, 20)
     enqueue(db, "o.asks", count=10)

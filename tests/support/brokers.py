@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import pytest
 
+from bench.ports import free_port
 from tests.support.cable import Cable
 from tests.support.proc import in_session
 from tests.support.tools import missing
@@ -31,14 +32,6 @@ _STARTER: Final = ThreadPoolExecutor(1, "brokers")
 def _spawn(words: list[str], **options: Any) -> subprocess.Popen[bytes]:
     """Start a server. The kernel kills it when the thread that started it ends, so that thread must stay."""
     return _STARTER.submit(lambda: subprocess.Popen([*DIE_WITH_PARENT, *words], **options)).result()
-
-
-def free_port() -> int:
-    """A port that is free at the moment."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def program(name: str, remedy: str) -> str:

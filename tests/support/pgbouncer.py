@@ -11,8 +11,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from bench.ports import free_port
 from supervisor.db.embedded.installation import server_account
-from tests.support.servers import PASSWORD, ROLE, Server, _as_user, _free_port
+from tests.support.servers import PASSWORD, ROLE, Server, _as_user
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
@@ -41,7 +42,7 @@ class PgBouncer:
     def __init__(self, server: Server, *, pool: int = 10) -> None:
         self._server = server
         self._pool = pool
-        self.port = _free_port()
+        self.port = free_port()
         self._process: subprocess.Popen[bytes] | None = None
         self._dir = Path(tempfile.mkdtemp(prefix="pgb-", dir="/tmp"))
 

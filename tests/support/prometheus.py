@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -12,6 +11,7 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
+from bench.ports import free_port
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
@@ -30,9 +30,7 @@ class Prometheus:
         self._target = f"127.0.0.1:{port}"
         self._rules = rules
         self._dir = Path(tempfile.mkdtemp(prefix="prometheus-"))
-        with socket.socket() as sock:
-            sock.bind(("127.0.0.1", 0))
-            self._port = sock.getsockname()[1]
+        self._port = free_port()
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:

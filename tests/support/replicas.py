@@ -17,8 +17,9 @@ from typing import Any, Final, Self
 
 import psycopg
 
+from bench.ports import free_port
 from tests.support import once
-from tests.support.servers import _as_user, _clean_env, _free_port, _programs, place
+from tests.support.servers import _as_user, _clean_env, _programs, place
 from tests.support.waiting import wait_until
 
 _CONFIG: Final = """
@@ -40,7 +41,7 @@ class Replicas:
         self.base = Path(tempfile.mkdtemp(prefix="pgha-", dir=place()))
         self.base.chmod(0o711)
         self._programs, self._account = _programs("15")
-        self.ports = [_free_port(), _free_port()]
+        self.ports = [free_port(), free_port()]
         self._running: dict[int, subprocess.Popen[bytes]] = {}
 
     @property

@@ -22,7 +22,6 @@ import hmac
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -35,6 +34,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
+from bench.ports import free_port
 from supervisor.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
 from tests.support import once, proc
 from tests.support.sizes import FULL
@@ -94,7 +94,7 @@ class Server:
     def __init__(self, version: str, base: Path) -> None:
         self.version = version
         self.dir = base / version
-        self.port = _free_port()
+        self.port = free_port()
         self.log_path = self.dir / "postgres.log"
         self._account: Account | None
         self._programs, self._account = _programs(version)
@@ -348,13 +348,6 @@ def _as_user(account: Account | None) -> AsUser:
 def _clean_env() -> dict[str, str]:
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("PG", "LC_", "LANG"))}
     return kept if FULL else {**kept, "GLIBC_TUNABLES": _LARGE_PAGES}
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def _reap_backends(postmasters: set[int]) -> None:
