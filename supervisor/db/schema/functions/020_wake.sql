@@ -18,8 +18,6 @@ $fn$;
 -- Silent   if no supervisor waits. The notification queue has one lock for the whole server, and busy workers find the
 --          job anyway. Also silent if the caller has set pg_supervisor.notify to off: a transaction that notifies
 --          cannot be prepared for two-phase commit.
-drop function if exists {schema}.wake(text, smallint[], timestamptz);  -- with several forms, calls are ambiguous
-drop function if exists {schema}.wake(text, smallint[], timestamptz, text);
 create or replace function {schema}.wake(p_queue text, p_priorities smallint[], p_at timestamptz, p_kind text default null,
                                          p_job bigint default null)
 returns void

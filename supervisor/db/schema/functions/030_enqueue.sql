@@ -34,12 +34,6 @@ $fn$;
 -- options_problem: check the other options: keys, limits, parents, and how long a key is held. Internal.
 --
 -- It is separate from `problem`, so that jobs without such options do not pay for it. PostgreSQL inlines it too.
-drop function if exists {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8,
-                                                 text[]);
-drop function if exists {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8,
-                                                 text[], float8);
-drop function if exists {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8,
-                                                 text[], float8, integer);
 create or replace function {schema}.options_problem(
     p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,
     p_rate_key text, p_rate_limit integer, p_rate_period_s float8, p_after bigint[], p_after_failed text,
@@ -580,35 +574,6 @@ begin
     return next;
 end
 $fn$;
-
--- The database may have an older form of enqueue with fewer parameters. Two forms would make calls ambiguous. So the
--- old one is dropped, and every role that could call it may call the new one.
-do $do$
-declare
-    v_new constant regprocedure := '{schema}.enqueue(text, jsonb, text, integer, timestamptz, interval, integer, integer, interval, '
-                                   'text, text, jsonb, text, text, text, integer, text, integer, interval, bigint[], text, interval, '
-                                   'text[], interval, integer, text, integer)';
-    v_old regprocedure;
-    v_acl aclitem[];
-    r     record;
-begin
-    select p.oid into v_old from pg_catalog.pg_proc p
-     where p.pronamespace = {schema_literal}::regnamespace and p.proname = 'enqueue' and p.oid <> v_new;
-    if not found then
-        return;
-    end if;
-    select p.proacl into v_acl from pg_catalog.pg_proc p where p.oid = v_old;
-    if v_acl is not null then
-        execute format('revoke all on function %s from public', v_new);
-        for r in select a.grantee, a.is_grantable from aclexplode(v_acl) a where a.privilege_type = 'EXECUTE' loop
-            execute format('grant execute on function %s to %s%s', v_new,
-                           case when r.grantee = 0 then 'public' else r.grantee::regrole::text end,
-                           case when r.is_grantable and r.grantee <> 0 then ' with grant option' else '' end);
-        end loop;
-    end if;
-    execute format('drop function %s', v_old);
-end
-$do$;
 
 -- new_job: the first values of a job's columns, from an element of a bulk. Internal.
 --

@@ -110,7 +110,6 @@ $fn$;
 --          max_per_worker: how many of its jobs each worker runs at a time, 1 to 1000.
 -- When     from the commit on. Jobs that already run count for max_running. They do not count for a rate if the queue
 --          had none. A lower limit interrupts no job, but no further job starts until fewer jobs run.
-drop function if exists {schema}.set_queue(text, integer, integer, interval);  -- with both forms, calls are ambiguous
 create or replace function {schema}.set_queue(
     queue          text,
     max_running    integer  default null,

@@ -46,7 +46,6 @@ $fn$;
 --
 -- Params   p_cost: how much of p_limit the start uses up; null: 1. The cost, with the key's debts, delays the next
 --          start by ten periods at most.
-drop function if exists {schema}.rate_step(integer, interval);
 create or replace function {schema}.rate_step(p_limit integer, p_period interval, p_cost bigint) returns interval
 language sql immutable as $fn$
     select greatest(p_period / (p_limit / least(greatest(coalesce(p_cost, 1), 1), 10 * p_limit::bigint)::float8), interval '20 ms')
@@ -376,8 +375,7 @@ $fn$;
 --          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
 --          cancelled because it had not started in time (048_start_by.sql); null: there is none.
 -- Locks    keys are only tried, and locked rows are skipped.
-drop function if exists {schema}.pass_notes(timestamptz, integer);  -- a function's result cannot be replaced
-create function {schema}.pass_notes(p_from timestamptz, p_most integer)
+create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb)
 language plpgsql
 set plan_cache_mode = force_generic_plan
@@ -470,8 +468,7 @@ $fn$;
 -- would hinder each other: each would postpone the keys that the other has locked.
 --
 -- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: what jobs lack (known_needs).
-drop function if exists {schema}.pass_gates(timestamptz, integer);
-create function {schema}.pass_gates(p_from timestamptz, p_most integer)
+create or replace function {schema}.pass_gates(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb)
 language plpgsql as $fn$
 begin
@@ -523,7 +520,6 @@ $fn$;
 -- add_gated: do what add_gated_many does, for one job. Internal.
 --
 -- Params   p_gate: its row for the table gated, without the id.
-drop function if exists {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text);
 create or replace function {schema}.add_gated(p_id bigint, p_gate {schema}.gated, p_after bigint[], p_failed text) returns void
 language plpgsql as $fn$
 begin
@@ -866,7 +862,6 @@ $fn$;
 -- cancel_waiting: cancel the children of dead jobs that are about to be removed, because a removed job cannot be
 -- retried. Internal; called by prune_dead before it removes them, with its parameters. If a row is locked, its links
 -- stay.
-drop function if exists {schema}.cancel_waiting(timestamptz, integer);
 create or replace function {schema}.cancel_waiting(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
 returns void
 language plpgsql as $fn$

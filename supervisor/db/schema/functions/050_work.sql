@@ -464,13 +464,3 @@ create or replace function {schema}.work(
       from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
                          p_lookback, p_hands, p_tids, p_limit, '{}', '{}', null, null) w
 $fn$;
-
--- Older forms, which the published release does not call.
-drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
-                                      integer, interval);
-drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
-                                      integer, interval, integer);
-drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
-                                      integer, interval, integer, tid[], integer, text[]);
-drop function if exists {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[],
-                                      integer, interval, integer, tid[], integer, text[], integer[]);

@@ -191,7 +191,6 @@ language sql immutable as $fn$
                'queue', p_row.queue, 'priority', p_row.priority, 'max_attempts', p_row.max_attempts,
                'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key) else '{}' end
 $fn$;
-drop function if exists {schema}.schedule_job({schema}.schedule);
 
 -- fire_ticks: add the jobs for an entry's due ticks and set the next tick, in one statement.
 --

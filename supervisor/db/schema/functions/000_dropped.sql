@@ -1,0 +1,26 @@
+-- Internal functions of the published release that this release drops, before it installs its own.
+--
+-- List a function here only while a database of a published release can have it. tests/upgrade/test_stored.py checks
+-- that an upgraded database has the same functions as a new one.
+--
+-- Elsewhere: documented functions that have gained parameters (999_replaced.sql).
+
+-- The published release does not call these.
+drop function if exists
+    {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer, interval),
+    {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer, interval,
+                  integer);
+
+-- Only other functions call these, and they now call a form with other parameters.
+drop function if exists
+    {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
+    {schema}.cancel_waiting(timestamptz, integer),
+    {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
+    {schema}.rate_step(integer, interval),
+    {schema}.schedule_job({schema}.schedule),
+    {schema}.wake(text, smallint[], timestamptz);
+
+-- These return more columns now, and `create or replace` cannot change the result of a function.
+drop function if exists
+    {schema}.pass_gates(timestamptz, integer),
+    {schema}.pass_notes(timestamptz, integer);

@@ -1,0 +1,90 @@
+"""What users have stored with the published release is whole after a migration.
+
+stored-0.1.0.sql.gz is a pg_dump of a database of that release. It has queued, done and dead jobs with each kind of key,
+results, events, an inbox, schedules, and settings of queues.
+"""
+
+import gzip
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from supervisor.db.schema.migrate import known_version, migrate
+from supervisor.runtime import exit_codes
+from tests.support.servers import ROLE
+from tests.support.service import Service
+
+pytestmark = pytest.mark.pg("18")  # the server that wrote the dump
+
+DUMP = Path(__file__).with_name("stored-0.1.0.sql.gz")
+COLUMNS = """
+select c.oid::regclass::text, array_agg(quote_ident(a.attname))
+  from pg_class c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
+ where c.relnamespace = 'supervisor'::regnamespace and c.relkind in ('r', 'p', 'v') and c.relname <> 'migration'
+ group by 1
+"""
+FUNCTIONS = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"
+RIGHTS = """
+select a.grantee::regrole::text, a.is_grantable from pg_proc p, aclexplode(p.proacl) a
+ where p.pronamespace = 'supervisor'::regnamespace and p.proname = %s
+"""
+
+
+@pytest.fixture
+def stored(blank_db):
+    psql = [blank_db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", blank_db.conninfo]
+    done = subprocess.run(psql, input=gzip.decompress(DUMP.read_bytes()), capture_output=True)
+    assert done.returncode == 0, done.stderr
+    return blank_db
+
+
+def content(db, columns):
+    return {table: db.rows(f"select row({', '.join(names)})::text from {table} order by 1") for table, names in columns}
+
+
+def test_every_row_of_every_table_and_view_is_as_it_was(stored):
+    columns = stored.rows(COLUMNS)
+    before = content(stored, columns)
+    assert (len(before["supervisor.jobs"]), len(before["supervisor.outbox"])) == (180, 12)
+
+    report = migrate(stored.conninfo)
+
+    assert (report.before, report.after) == (11, known_version())
+    assert content(stored, columns) == before
+
+
+def test_the_functions_are_those_of_a_new_database(stored, db):
+    migrate(stored.conninfo)
+
+    assert stored.rows(FUNCTIONS) == db.rows(FUNCTIONS)
+
+
+@pytest.mark.parametrize("function", ["enqueue", "set_queue"])
+def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand(stored, function):
+    """These run with their owner's rights, and PostgreSQL lets every role call a new function."""
+    stored.execute(f"revoke all on function supervisor.{function} from public")
+    stored.execute(f"grant execute on function supervisor.{function} to pg_monitor with grant option")
+
+    migrate(stored.conninfo)
+
+    assert set(stored.rows(RIGHTS, [function])) == {(ROLE, False), ("pg_monitor", True)}
+
+
+def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
+    migrate(stored.conninfo)
+    # Jobs with a rate would take seconds each.
+    due = stored.value(
+        "select array_agg(id) from supervisor.jobs where status = 'queued' and queue <> 'q1' and rate_key is null"
+        " and (unique_key is null or run_at <= now())"
+    )
+    assert len(due) > 120
+
+    with Service(stored, handlers="tests.upgrade.stored_handlers", processes=1) as service:
+        service.wait_ready()
+        stored.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(due), 30, [due])
+        assert service.stop() == exit_codes.OK
+
+    assert stored.rows("select status, count(*)::int from supervisor.jobs where queue = 'q1' group by 1") == [
+        ("queued", 7)
+    ]
