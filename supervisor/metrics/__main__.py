@@ -20,10 +20,10 @@ and does not disturb the workers. Alert rules and a dashboard for Grafana are in
 `deploy/grafana`.
 
 * **Your own metrics** in handlers are included. Create them with prometheus_client when the module is imported.
-* **Labels are bounded.** `queue` and `kind` take the names that handlers and settings know, at most {MAX_LABELS}
+* **Labels are bounded.** `queue` and `kind` take the names that appear in handlers and settings, at most {MAX_LABELS}
   each. All other names become `other`.
 * **Counters** start at 0 with the service, and keep their value when workers die or are replaced. A run that a worker
-  had stored is counted even if the worker was killed at that moment. A step may then be missing.
+  had stored is counted even if the worker was killed at that moment. The count of steps may then miss one.
 
 `python -m supervisor.metrics` writes this page. Do not edit it.
 
@@ -42,8 +42,9 @@ values. `supervisor_refresh_age_seconds` keeps growing.
 ## Throughput without Prometheus
 
 The table `tally` keeps the number of ended runs for a week, by minute, queue and event: done, failed, dead, crashed,
-cancelled, snoozed, released. Services add their counts every `SUPERVISOR_WATCH_EVERY_S`, each run once. While the
-database is down they keep them. A service that is killed loses the counts of its last interval.
+cancelled, expired, snoozed, waiting, unavailable, and released (put back without a charge). Services add their counts
+every `SUPERVISOR_WATCH_EVERY_S`, and no run is counted twice. While the database is down, they keep the counts in
+memory. A service that is killed loses those of its last interval.
 """
 
 

@@ -126,7 +126,7 @@ class Metrics:
         self.wakes = counter("wakes_total", "Workers woken, by reason.", "reason")
         self.loop_lag_seconds = histogram(
             "loop_lag_seconds",
-            "Delay of the supervisor's event loop: how late it ran what it had planned.",
+            "Delay of the supervisor's event loop: how late its timers fired.",
             LAG_SECONDS,
         )
         self.outbox_events = counter(
@@ -168,7 +168,7 @@ class Metrics:
             "waited for a lock. The last two are tried again.",
             "outcome",
         )
-        self.errors = counter("errors_total", "Errors of the service itself, by place.", "where")
+        self.errors = counter("errors_total", "Errors of the service itself, by where they occurred.", "where")
         self.log_lines_dropped = counter(
             "log_lines_dropped_total", "Log lines dropped because their reader was too slow."
         )

@@ -119,7 +119,7 @@ _OF_DATABASE: Final = (
     ),
     (
         "failures",
-        "Different failures, by when they happened: new (first within the last hour), recent (again within the last "
+        "Distinct failures, by when they happened: new (first within the last hour), recent (again within the last "
         "hour), past. The page Failures of the dashboard lists them.",
         ("seen",),
     ),
@@ -141,7 +141,8 @@ _OF_DATABASE: Final = (
     ),
     (
         "schedules",
-        "Cron entries by state: open, paused, broken (their next tick cannot be computed), retired.",
+        "Cron entries by state: open, paused, broken (their next tick cannot be computed), retired (no running "
+        "supervisor declares them).",
         ("state",),
     ),
     ("schedule_overdue_seconds", "Delay of the most overdue cron entry. 0 if none is late."),
@@ -156,11 +157,11 @@ _OF_DATABASE: Final = (
         "Events that a broker has refused too often. Each holds back later events of its key, unless "
         "SUPERVISOR_OUTBOX_AFTER_PARKING is pass.",
     ),
-    ("outbox_unled_parts", "Parts of the outbox without a living relay. Their events are not published."),
-    ("outbox_relays", "Living relays, by state of their broker: up or down.", ("broker",)),
+    ("outbox_unled_parts", "Parts of the outbox without a running relay. Their events are not published."),
+    ("outbox_relays", "Running relays, by state of their broker: up or down.", ("broker",)),
     ("inbox_parked", "Events from a broker that could not become a job."),
     ("queue_jobs_limit", "Where counting stops in supervisor_queue_jobs, for each queue, priority and status."),
-    ("queue_lanes", "Lanes in use: pairs of queue and priority, including those of suspects."),
+    ("queue_lanes", "Lanes in use: pairs of queue and priority. Jobs that run alone after a crash have their own."),
     ("table_rows", "Rows of a table, estimated by the server's statistics. history: all days together.", ("table",)),
     ("table_dead_rows", "Dead rows that vacuum has not removed yet, estimated by the server's statistics.", ("table",)),
     ("table_bytes", "Size of a table with its indexes.", ("table",)),
@@ -177,8 +178,8 @@ _OF_DATABASE: Final = (
     ),
     (
         "oldest_snapshot_transactions",
-        "Like supervisor_oldest_snapshot_seconds, but in transactions that began since. Also known for replication "
-        "slots, and without the right to see other sessions.",
+        "Like supervisor_oldest_snapshot_seconds, but measured in transactions that have begun since. It also covers "
+        "replication slots, and needs no right to see other sessions.",
         ("owner",),
     ),
     (

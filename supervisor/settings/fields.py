@@ -128,7 +128,8 @@ class Fields(BaseSettings):
 
     # Jobs
     handlers: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
-        "Modules that contain your handlers, separated by commas. The fork server imports each of them once.",
+        "Modules that contain your handlers, separated by commas. Each is normally imported once, before the workers "
+        "are forked.",
         ("handlers",),
     )
     queues: Queues = _setting(
@@ -187,8 +188,8 @@ class Fields(BaseSettings):
         True,
     )
     until_idle_s: SecondsSetting | None = _setting(
-        "Exit with code 0 when no job [could be claimed or was running](service.md#run-until-there-is-nothing-to-do) "
-        "for this long.",
+        "Exit with code 0 after this long in which [no job was running and none could be claimed]"
+        "(service.md#run-until-there-is-nothing-to-do).",
         None,
         says="never",
     )
