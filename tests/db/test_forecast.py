@@ -21,3 +21,28 @@ def test_a_reader_gets_it_and_only_the_end_of_the_history_is_read(db: Database, 
     assert "Tid Range Scan" in str(plan)
     job = enqueue(conn, "k")
     assert forecast(roles.connect("reader"), job).unknown == "no service is running"
+
+
+def test_just_after_midnight_the_last_runs_of_the_day_before_count(db):
+    midnight = "(date_trunc('day', now(), 'UTC') + interval '24 hours')"
+    text = statement("recent_runs", "supervisor").replace(b"now()", f"({midnight} + interval '1 minute')".encode())
+
+    def ended(kind, count, seconds):
+        db.execute(
+            "insert into supervisor.history (id, finished_at, started_at, run_at, created_at, claims, attempts,"
+            " max_attempts, crashes, max_crashes, priority, queue, kind) select n, at, at, at, at, 1, 1, 1, 0, 1, 0,"
+            f" 'default', %s from generate_series(1, %s) n, lateral (select {midnight} + %s * interval '1 s') t (at)",
+            [kind, count, seconds],
+        )
+
+    def counted():
+        return {row[2]: row[3] for row in db.connect().execute(text, {"pages": 10})}
+
+    ended("too old", 5, -900)
+    ended("before", 20, -60)
+    ended("after", 3, 30)
+    assert counted() == {"before": 20, "after": 3}
+
+    # Only the latest runs are read. With older ones beside them, the rate would be taken over a gap.
+    ended("after", 5000, 40)
+    assert list(counted()) == ["after"]

@@ -1,20 +1,27 @@
 -- recent_runs: add up the runs that ended within the last 15 minutes, by lane and kind.
 --
--- Params   pages: the most pages of today's history that are read, from its end.
+-- Params   pages: the most pages of the history that are read, from its end.
 -- Returns  queue, priority, kind, number of runs, seconds that they took together, their times as JSON (from the shortest
 --          to the longest as 21 evenly spaced quantiles), and the seconds that all these rows cover.
 -- Locks    none.
 -- Index    none: rows are only ever added at the end of a partition, so its last pages hold the latest runs.
-with recent as materialized (
-    select h.queue, h.priority, h.kind, h.started_at, extract(epoch from h.finished_at - h.started_at)::float8 as took_s
-      from {schema}.history h
-     where h.finished_at > greatest(now() - interval '15 minutes', date_trunc('day', now(), 'UTC'))
-       and h.started_at is not null
-       and h.ctid >= (select ('(' || greatest(0, pg_relation_size(c.oid) / current_setting('block_size')::integer - %(pages)s::integer)
-                                  || ',0)')::tid
-                        from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                       where n.nspname = {schema_literal}
-                         and c.relname = 'history_' || to_char(now() at time zone 'UTC', 'YYYYMMDD')))
+with days as (  -- the partitions that cover the 15 minutes, and the page of each at which to start
+    select d.since, (sum(pg_relation_size(c.oid)) over (order by d.since desc))::bigint
+                    / current_setting('block_size')::integer - %(pages)s::integer as first_page
+      from generate_series(date_trunc('day', now() - interval '15 minutes', 'UTC'), now(), interval '24 hours') as d (since)
+      join pg_class c on c.relname = ('history_' || to_char(d.since at time zone 'UTC', 'YYYYMMDD'))::name
+      join pg_namespace n on n.oid = c.relnamespace and n.nspname = {schema_literal}
+), recent as materialized (
+    select h.*
+      from days
+     cross join lateral (
+           select h.queue, h.priority, h.kind, h.started_at, extract(epoch from h.finished_at - h.started_at)::float8 as took_s
+             from {schema}.history h
+            where h.finished_at >= greatest(now() - interval '15 minutes', days.since)
+              and h.finished_at < days.since + interval '24 hours'
+              and h.started_at is not null
+              and h.ctid >= ('(' || greatest(0, days.first_page) || ',0)')::tid
+           offset 0) h)
 select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
        to_json(percentile_disc(array[0, .05, .1, .15, .2, .25, .3, .35, .4, .45, .5, .55, .6, .65, .7, .75, .8, .85, .9, .95, 1])
                within group (order by r.took_s))::text,
