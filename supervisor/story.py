@@ -22,7 +22,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line, length
 
 KEPT_ENTRIES: Final = 10  # the SQL function `noted` keeps as many
@@ -239,7 +239,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
     elif step["state"] == "failed":
         state, text = "failed", _failed(step)
     else:
-        state, text = "done", "" if text == "null" else "(encrypted)" if text.startswith(sealing.START) else text
+        state, text = "done", "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
     if step["failed"]:
         jobs, known = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
     else:

@@ -54,7 +54,7 @@ class ApplicationService:
     def __enter__(self) -> Self:
         from supervisor.attached.keeper import Keeper
         from supervisor.attached.service_process import ServiceSpec
-        from supervisor.db.chosen import database
+        from supervisor.db.configured_database import database
         from supervisor.db.queries.operator import refusals
         from supervisor.db.schema.migrate import migrate
         from supervisor.settings import Settings

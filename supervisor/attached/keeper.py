@@ -1,7 +1,7 @@
 """Keeps one attached service running, from `start` to `stop`, in a thread of the owner.
 
-    another process of this server runs it --> wait for the turn
-    our turn --> start it --ready--> watch it --it ends by itself--> start it again, after a pause that grows
+    another process of this server runs it --> wait for the lock
+    lock taken --> start it --ready--> watch it --it ends by itself--> start it again, after a pause that grows
                     '-- at the first start an error is final: `start` raises it
 
 Always true: `stop` returns when the service has ended. No error of a later start reaches the owner: it is logged.
@@ -15,13 +15,13 @@ import time
 from multiprocessing.connection import Pipe
 from typing import Final
 
+from supervisor.attached.service_lock import ServiceLock
 from supervisor.attached.service_process import AttachedProcess, ServiceSpec, hold, let_go
-from supervisor.attached.turn import Turn
 from supervisor.errors import SupervisorError
 from supervisor.runtime.secrets import mask
 
 _LOOK_EVERY_S: Final = 0.05
-_TURN_EVERY_S: Final = 0.5
+_LOCK_EVERY_S: Final = 0.5
 _PAUSES_S: Final = (0.5, 30.0)
 _CALM_S: Final = 60.0
 
@@ -34,7 +34,7 @@ class Keeper:
     def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:
         self._spec = spec
         self._start_timeout_s = start_timeout_s
-        self._turn = Turn(spec.settings)
+        self._service_lock = ServiceLock(spec.settings)
         self._stopping = threading.Event()
         self._stop_read, self._stop_write = Pipe(duplex=False)
         for end in (self._stop_read, self._stop_write):
@@ -74,12 +74,12 @@ class Keeper:
                 raise
             self._refusal = error
         finally:
-            self._turn.leave()
+            self._service_lock.leave()
             self._begun.set()
 
     def _keep(self) -> None:
         pause_s = _PAUSES_S[0]
-        while self._our_turn():
+        while self._wait_for_lock():
             began = time.monotonic()
             try:
                 if not self._serve():
@@ -95,21 +95,21 @@ class Keeper:
             self._stopping.wait(pause_s)
             pause_s = min(_PAUSES_S[1], 2 * pause_s)
 
-    def _our_turn(self) -> bool:
+    def _wait_for_lock(self) -> bool:
         """Wait until no other process of this server runs the service. Returns False if `stop` was called."""
         while not self._stopping.is_set():
-            if self._turn.take():
+            if self._service_lock.take():
                 return True
-            if self._turn.other_is_ready():
+            if self._service_lock.other_is_ready():
                 self._begun.set()
-            self._stopping.wait(_TURN_EVERY_S if self._begun.is_set() else _LOOK_EVERY_S)
+            self._stopping.wait(_LOCK_EVERY_S if self._begun.is_set() else _LOOK_EVERY_S)
         return False
 
     def _serve(self) -> bool:
         """Run a service to its end. Returns False if `stop` ended it."""
         process = AttachedProcess(self._spec, self._stop_read)
         if process.ready(self._start_timeout_s):
-            self._turn.note_ready()
+            self._service_lock.note_ready()
             self._begun.set()
             if process.until_gone():
                 process.wait()

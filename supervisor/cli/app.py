@@ -37,8 +37,8 @@ from supervisor.cli.mcp import mcp
 from supervisor.cli.queues import list_ as list_queues
 from supervisor.cli.queues import pause, resume, set_, unset
 from supervisor.cli.relay import consume, relay
-from supervisor.cli.run import migrate
-from supervisor.cli.run import run as run_service
+from supervisor.cli.service import migrate
+from supervisor.cli.service import run as run_service
 from supervisor.cli.slots import slots
 from supervisor.cli.status import status
 from supervisor.cli.steps import answer, signal

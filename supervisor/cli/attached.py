@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from supervisor.cli.common import leave, prepare, run_parent, set_up_log
 from supervisor.cli.error_report import exit_code, report_fault
-from supervisor.db.chosen import database
+from supervisor.db.configured_database import database
 from supervisor.errors import DatabaseUnavailable, SupervisorError
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.systemd import Systemd

@@ -2,7 +2,7 @@
 
 Always true: a command without a database address uses the embedded PostgreSQL, and a log line says so.
 
-Elsewhere: finding the database (db/chosen.py).
+Elsewhere: finding the database (db/configured_database.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from supervisor.db.chosen import database
+from supervisor.db.configured_database import database
 from supervisor.runtime import log, stop_budget
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ def dashboard(
 
     from supervisor.cli.common import load
     from supervisor.dashboard import require_packages
-    from supervisor.db.chosen import database
+    from supervisor.db.configured_database import database
 
     require_packages()
     from supervisor.dashboard.http_server import serve

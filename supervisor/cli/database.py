@@ -18,7 +18,7 @@ def database(
     """Print the address of the database, without its password. If none is set, it is this project's embedded one."""
     from supervisor.cli import output
     from supervisor.cli.common import load
-    from supervisor.db.chosen import database as chosen
+    from supervisor.db.configured_database import database as chosen
     from supervisor.db.embedded.psql import open_psql
     from supervisor.runtime.secrets import mask
 

@@ -9,8 +9,8 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     """Run 500 jobs on the real service, kill a worker, stop the service in the middle, and check every figure."""
     from supervisor.cli import output
     from supervisor.cli.common import load
-    from supervisor.db.chosen import database
-    from supervisor.demo.lab import run_lab
+    from supervisor.db.configured_database import database
+    from supervisor.demo.main import run_lab
     from supervisor.runtime import exit_codes
 
     settings = load(database_url=database_url)

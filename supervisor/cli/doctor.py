@@ -83,7 +83,7 @@ def _examine(settings: Settings, role: Purpose, long_s: float) -> Report:
     import asyncio
 
     from supervisor.cli.kinds import kinds
-    from supervisor.db.chosen import database
+    from supervisor.db.configured_database import database
     from supervisor.doctor import Finding, Level, Report, Thresholds
 
     known, reason = kinds(settings.handlers) if role is Purpose.WORKER else (None, "")

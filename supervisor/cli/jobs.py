@@ -137,7 +137,7 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]]) -> None:
     """Decrypt the values of a job. Raises CannotDecrypt."""
     import json
 
-    from supervisor.runtime.sealing import key_of, open_
+    from supervisor.runtime.encryption import key_of, open_
 
     for name in ("payload", "result"):
         if key_of(row[name]) is not None:
@@ -185,7 +185,7 @@ def _lines(value: Any) -> list[str]:
     """A payload or a result as lines of JSON, or what to do if it is encrypted."""
     import json
 
-    from supervisor.runtime.sealing import key_of
+    from supervisor.runtime.encryption import key_of
 
     if (key_id := key_of(value)) is not None:
         return [f"encrypted with key {key_id} (--decrypt shows it)"]

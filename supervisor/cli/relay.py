@@ -59,7 +59,7 @@ def consume(
 def _serve(role: "Role", **flags: Any) -> None:
     from supervisor.cli.common import leave, load
     from supervisor.cli.error_report import report, report_fault
-    from supervisor.db.chosen import database
+    from supervisor.db.configured_database import database
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes
 

@@ -53,7 +53,7 @@ def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, c
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection
-    from supervisor.db.chosen import database
+    from supervisor.db.configured_database import database
     from supervisor.db.queries import job_commands
 
     schema = settings.schema_

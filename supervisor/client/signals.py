@@ -22,7 +22,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
-from supervisor.runtime.sealing import seal
+from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.protocols import AsyncUserConn, UserConn

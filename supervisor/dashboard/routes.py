@@ -30,8 +30,8 @@ from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
     charts,
+    database_health,
     failures,
-    health,
     job,
     jobs,
     outbox,
@@ -69,7 +69,7 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
         ("queues", "/queues", "/queues.json", lambda request: queues.queues(answers, request.query_params)),
         ("schedules", "/schedules", "/schedules.json", lambda _: schedules.page(answers)),
         ("outbox", "/outbox", "/outbox.json", lambda _: outbox.page(answers)),
-        ("health", "/health", "/health.json", lambda _: health.page(answers, settings)),
+        ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
     found: list[BaseRoute] = [
         Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static"),

@@ -36,8 +36,8 @@ from supervisor.db.statements import queue_schema
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule, Status
 from supervisor.errors import SupervisorError
+from supervisor.runtime.encryption import key_of
 from supervisor.runtime.formatting import clean, first_line, length, rate
-from supervisor.runtime.sealing import key_of
 from supervisor.story import tell
 
 if TYPE_CHECKING:

@@ -15,7 +15,18 @@ from typing import Final, NamedTuple
 from supervisor.db.connections.link import DatabaseError, answered, first_line
 from supervisor.db.queries.doctor import Asker
 from supervisor.db.queries.worker import Connection
-from supervisor.doctor.checks import gates, jobs, local, outbox, path, replication, schedules, server, tables, vacuum
+from supervisor.doctor.checks import (
+    connection,
+    gates,
+    jobs,
+    local,
+    outbox,
+    replication,
+    schedules,
+    server,
+    tables,
+    vacuum,
+)
 from supervisor.doctor.context import CGROUP, Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
 from supervisor.runtime.formatting import clean
@@ -47,8 +58,8 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("role", Prerequisite.SERVER, server.role),
     Check("durability", Prerequisite.SERVER, server.durability),
     Check("clock", Prerequisite.SERVER, server.clock),
-    Check("pooler", Prerequisite.SERVER, path.pooler),
-    Check("listening", Prerequisite.SERVER, path.listening),
+    Check("pooler", Prerequisite.SERVER, connection.pooler),
+    Check("listening", Prerequisite.SERVER, connection.listening),
     Check("schema", Prerequisite.SERVER, tables.schema),
     Check("rights", Prerequisite.SCHEMA, tables.rights),
     Check("connections", Prerequisite.SERVER, server.connections),

@@ -38,7 +38,7 @@ from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job, JobTransaction
 from supervisor.model.payload import JsonText
 from supervisor.model.signature import Signature, annotations_of, read
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 
 T = TypeVar("T")
 
@@ -130,8 +130,8 @@ class BatchSignature(Signature):
     def item(self, text: str | bytes) -> Any:
         """Return the item that payload *text* stands for. Raises PayloadInvalid, UnknownArguments."""
         plain = text if isinstance(text, str) else text.decode()
-        if plain.startswith(sealing.START):
-            plain = sealing.open_(plain)
+        if plain.startswith(encryption.START):
+            plain = encryption.open_(plain)
         try:
             return self.one.bind(f"{_BEFORE}{plain}}}", None)["item"]
         except PayloadInvalid as error:

@@ -23,7 +23,7 @@ from typing import Any, Final
 from supervisor.errors import InvalidJob
 from supervisor.model.outcome import MAX_NEED_BYTES, need_name
 from supervisor.model.payload import check_name
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 
 _MOST: Final = 10
 _CAUSES: Final = 5
@@ -70,7 +70,11 @@ class Needs:
         if self._plain:
             return self.names
         try:
-            text = sealing.open_(payload) if isinstance(payload, str) and payload.startswith(sealing.START) else payload
+            text = (
+                encryption.open_(payload)
+                if isinstance(payload, str) and payload.startswith(encryption.START)
+                else payload
+            )
             values = self._fields | json.loads(text)
         except Exception:  # the run ends with the reason
             return ()

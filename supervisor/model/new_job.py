@@ -36,7 +36,7 @@ from supervisor.model.job_options import (
 )
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
 from supervisor.model.payload_bulk import Columns
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 
 OnConflict: TypeAlias = Literal["skip", "replace", "raise"]
 
@@ -259,7 +259,7 @@ class NewJob:
 
     def sealed(self) -> NewJob:
         """Return this job as it is stored: with an encrypted payload if this process has keys."""
-        return self if sealing.keyring() is None else self.with_payload(sealed_payload(self.payload_json))
+        return self if encryption.keyring() is None else self.with_payload(sealed_payload(self.payload_json))
 
     def element(self, on_conflict: str) -> str:
         """Return this job as an element of the JSON array that `enqueue_many` takes. Its payload is not parsed
@@ -328,15 +328,15 @@ def variants(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
 
 def sealed_payload(payload: JsonText) -> JsonText:
     """Return *payload* as it is stored: encrypted if this process has keys."""
-    return payload if sealing.keyring() is None else JsonText(sealing.seal(payload))
+    return payload if encryption.keyring() is None else JsonText(encryption.seal(payload))
 
 
 def all_sealed(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return *jobs* as they are stored: with encrypted payloads if this process has keys."""
-    if sealing.keyring() is None:
+    if encryption.keyring() is None:
         return jobs
     if isinstance(jobs, SimilarJobs):
-        return SimilarJobs(jobs.first, [JsonText(sealing.seal(text)) for text in jobs.texts()])
+        return SimilarJobs(jobs.first, [JsonText(encryption.seal(text)) for text in jobs.texts()])
     return [job.sealed() for job in jobs]
 
 

@@ -7,8 +7,8 @@ The model is made once, when the handler is declared. Parameters that cannot be 
 given arguments are stored. If a parameter was left out, it gets the default of the code that runs the job.
 
 Always true: an encoded payload was validated when it was written and when it was read back, and both values are equal
-(round_trip.py). So the handler gets the arguments of the call. A message about a payload names fields and error types,
-never values.
+(json_round_trip.py). So the handler gets the arguments of the call. A message about a payload names fields and error
+types, never values.
 
 Elsewhere: what JSON may hold (payload.py); registration (handler.py).
 """
@@ -29,10 +29,10 @@ from pydantic.errors import PydanticSchemaGenerationError
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
+from supervisor.model.json_round_trip import change
 from supervisor.model.payload import JsonText, encode, encode_flat
 from supervisor.model.payload_bulk import columns
-from supervisor.model.round_trip import change
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 
 _CONFIG: Final = ConfigDict(
     extra="forbid",
@@ -157,8 +157,8 @@ class Signature:
             PayloadInvalid: it does not fit; fields and error types are named.
             CannotDecrypt: it is encrypted, and this process does not have the key.
         """
-        if isinstance(text, str) and text.startswith(sealing.START):
-            text = sealing.open_(text)
+        if isinstance(text, str) and text.startswith(encryption.START):
+            text = encryption.open_(text)
         try:
             values = self.read_json(text).__dict__
         except ValidationError as error:

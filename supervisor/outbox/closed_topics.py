@@ -8,7 +8,7 @@ Always true: while a topic is closed, at most one event is sent per wait. A clos
 attempt of an event. If no event of a topic is sent for a minute after its wait, the topic is forgotten: its events are
 gone, or another relay sends them.
 
-Elsewhere: sending (sender.py); where events wait (backlog.py).
+Elsewhere: sending (sender.py); where events wait (event_buffer.py).
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from typing import Any, Final
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.outbox.backlog import Backlog
+from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
@@ -54,7 +54,7 @@ class Leadership:
         self,
         link: Link,
         settings: Settings,
-        backlog: Backlog,
+        buffer: EventBuffer,
         *,
         broker: str,
         on_change: Callable[[], None],
@@ -65,7 +65,7 @@ class Leadership:
         self.id = relay or secrets.randbits(63) or 1
         self._link = link
         self._settings = settings
-        self._backlog = backlog
+        self._buffer = buffer
         self._broker = broker
         self._on_change = on_change
         self._unsent = unsent
@@ -95,14 +95,14 @@ class Leadership:
                 await self.renew()
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._repeats.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
-            if not self.holds and self._backlog.parts:
+            if not self.holds and self._buffer.parts:
                 log.warning(
-                    "relay.lease_passed", parts=len(self._backlog.parts), did="stopped sending until it is renewed"
+                    "relay.lease_passed", parts=len(self._buffer.parts), did="stopped sending until it is renewed"
                 )
-                for part in list(self._backlog.parts):
-                    self._backlog.lose(part)
+                for part in list(self._buffer.parts):
+                    self._buffer.lose(part)
                 self._on_change()
-            if self._waits_for_answers or any(part.retiring for part in self._backlog.parts.values()):
+            if self._waits_for_answers or any(part.retiring for part in self._buffer.parts.values()):
                 pause = min(every, 0.05)
             else:
                 pause = every * random.uniform(0.8, 1.0) if self.holds else min(every, 0.5)
@@ -136,10 +136,10 @@ class Leadership:
         )
         self._until = asked_at + settings.outbox_lease_s * _SAFETY
         tokens = {lead.part: lead.token for lead in led}
-        lost = [number for number, part in self._backlog.parts.items() if tokens.get(number) != part.token]
+        lost = [number for number, part in self._buffer.parts.items() if tokens.get(number) != part.token]
         for number in lost:
-            self._backlog.lose(number)
-        new = [lead for lead in led if lead.part not in self._backlog.parts]
+            self._buffer.lose(number)
+        new = [lead for lead in led if lead.part not in self._buffer.parts]
         # Events that this relay sent under a former lead may still arrive, or be refused or parked. The part is read
         # again only after that: otherwise a later event of the same key could be sent first. The sender's time limit
         # bounds this wait.
@@ -152,23 +152,23 @@ class Leadership:
             for lead in gained:
                 # Below `low` no event is pending: see Reader.
                 keys = [key for part, key in held if part == lead.part]
-                self._backlog.gain(lead.part, lead.token, lead.low - 1, keys)
+                self._buffer.gain(lead.part, lead.token, lead.low - 1, keys)
         if lost or gained:
-            log.info("relay.parts", led=len(self._backlog.parts), gained=len(gained), lost=len(lost))
+            log.info("relay.parts", led=len(self._buffer.parts), gained=len(gained), lost=len(lost))
             self._on_change()
         if led:
             await self._give_up_excess(led[0].share)
 
     async def _give_up_excess(self, share: int) -> None:
         """Give the parts above the fair share to other relays, once none of their events is in flight."""
-        parts = self._backlog.parts
+        parts = self._buffer.parts
         above = len(parts) - sum(part.retiring for part in parts.values()) - share
         for part in sorted(parts.values(), key=lambda part: len(part.hand))[: max(0, above)]:
             part.retiring = True
         idle = [number for number, part in parts.items() if part.retiring and not self._unsent(number)]
         if idle:
             for number in idle:
-                self._backlog.lose(number)
+                self._buffer.lose(number)
             await self._link.call(
                 lambda conn: relay_sql.give_parts(conn, self._settings.schema_, relay=self.id, parts=idle)
             )
@@ -176,6 +176,6 @@ class Leadership:
 
     async def leave(self) -> None:
         """Tell the database that this relay has stopped, so that its parts are free at once."""
-        for part in list(self._backlog.parts):
-            self._backlog.lose(part)
+        for part in list(self._buffer.parts):
+            self._buffer.lose(part)
         await self._link.call(lambda conn: relay_sql.relay_gone(conn, self._settings.schema_, relay=self.id))

@@ -1,6 +1,6 @@
 """Reads pending events from the outbox: each row once, even if its transaction commits late.
 
-    look --rows--> backlog
+    look --rows--> buffer
       '-- keeps the snapshot: the next look also asks for rows of the transactions that were open in it
 
 A look reads each part from above the highest id that was read before. Rows with lower ids can still appear, because
@@ -15,7 +15,7 @@ misses no row and reads no dead rows. There are two additions:
 
 Always true: after `reset` (a lost connection, another server), every part is read from its beginning.
 
-Elsewhere: the events that were read (backlog.py); when to look (relay.py).
+Elsewhere: the events that were read (event_buffer.py); when to look (relay.py).
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from typing import Final
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.outbox.backlog import Backlog, Part
 from supervisor.outbox.event import Event
+from supervisor.outbox.event_buffer import EventBuffer, OutboxPart
 from supervisor.settings import Settings
 
 _MOST_LATE: Final = 2000
@@ -49,10 +49,10 @@ class SettledPositions:
 class Reader:
     """Reads the outbox for one relay."""
 
-    def __init__(self, link: Link, settings: Settings, backlog: Backlog, *, relay: int) -> None:
+    def __init__(self, link: Link, settings: Settings, buffer: EventBuffer, *, relay: int) -> None:
         self._link = link
         self._schema = settings.schema_
-        self._backlog = backlog
+        self._buffer = buffer
         self._relay = relay
         self._seen: relay_sql.TransactionSnapshot | None = None
         self._late_left: frozenset[int] = frozenset()
@@ -74,14 +74,14 @@ class Reader:
         self._seen = None
         self._settled = None
         self._late_left = frozenset()
-        for part in self._backlog.parts.values():
+        for part in self._buffer.parts.values():
             part.pos = -1
             part.more = True
 
     async def look(self, room: int) -> int:
         """Read new events, about *room* at most. Returns the number of rows; raises the errors of Link.call."""
-        backlog, began = self._backlog, time.monotonic()
-        parts = [part for part in backlog.parts.values() if not part.retiring]
+        buffer, began = self._buffer, time.monotonic()
+        parts = [part for part in buffer.parts.values() if not part.retiring]
         if not parts or room < 1:
             return 0
         swept = self._sweep_next(parts, began)
@@ -92,7 +92,7 @@ class Reader:
         since = self._seen
         if since is not None and self._late_left:
             since = relay_sql.TransactionSnapshot(since.next, since.open | self._late_left)
-        backlog.begin_look()
+        buffer.begin_look()
         positions = [(part.number, part.pos) for part in parts]
         try:
             snapshot, rows = await self._link.call(
@@ -130,7 +130,7 @@ class Reader:
         return len(rows)
 
     def _take(self, rows: list[relay_sql.Row], positions: dict[int, int], each: int, room: int) -> None:
-        """Add the rows to the backlog in order of id, and move the positions up."""
+        """Add the rows to the buffer in order of id, and move the positions up."""
         counts: dict[int, int] = {}
         highest: dict[int, int] = {}
         for row in rows:
@@ -139,14 +139,14 @@ class Reader:
                 highest[row.part] = max(row.id, highest.get(row.part, -1))
         fresh = sum(counts.values())
         for number, pos in positions.items():
-            part = self._backlog.part_at_look(number)
+            part = self._buffer.part_at_look(number)
             if part is not None and part.pos == pos:
                 # If the look reached its limit before this part, the part was not read: keep what was known.
                 part.more = counts.get(number, 0) >= each or (fresh >= room and part.more)
         rows.sort(key=lambda row: row.id)
-        self._backlog.answer(((_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
+        self._buffer.answer(((_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
 
-    def _sweep_next(self, parts: list[Part], now: float) -> bool:
+    def _sweep_next(self, parts: list[OutboxPart], now: float) -> bool:
         """Let this look read the next part from its beginning, if it is time for that."""
         if now < self._next_sweep or self._seen is None:
             return False
@@ -165,7 +165,7 @@ class Reader:
             return  # an open transaction may still commit a row below these positions
         lows = []
         for number, pos in (self._settled.positions if self._settled else {}).items():
-            part = self._backlog.parts.get(number)
+            part = self._buffer.parts.get(number)
             if part is None:
                 continue
             low = min(pos + 1, part.lowest())
@@ -175,7 +175,7 @@ class Reader:
                 lows.append((number, part.token, low))
         if lows:
             await self._link.call(lambda conn: relay_sql.raise_low(conn, self._schema, relay=self._relay, lows=lows))
-        positions = {part.number: part.pos for part in self._backlog.parts.values() if part.pos >= 0}
+        positions = {part.number: part.pos for part in self._buffer.parts.values() if part.pos >= 0}
         self._settled = SettledPositions(positions, seen.open)
 
 

@@ -1,14 +1,15 @@
 """The relay: it sends events from the outbox to the broker.
 
               look             take         send                     store
-    outbox ---------> backlog -------> up to a batch in flight ---------------> removed from the outbox
+    outbox ---------> buffer -------> up to a batch in flight ---------------> removed from the outbox
                         ^                |  refused: tried again, and parked after too many attempts
                         '----------------'  broker down: sent again, and no attempt is counted
 
-Each stage has a module: which parts this relay leads (leadership.py), reading (reader.py), order (backlog.py), sending
-(sender.py), storing the broker's answers (writer.py). This module connects them and runs the main loop (`_main_loop`),
-which reads the outbox and sends the events. It reads again after a notification, while there are more rows, or after a
-pause. The pause is short while the outbox is busy. When the outbox is quiet, the relay asks publishers to notify it.
+Each stage has a module: which parts this relay leads (leadership.py), reading (reader.py), order (event_buffer.py),
+sending (sender.py), storing the broker's answers (writer.py). This module connects them and runs the main loop
+(`_main_loop`), which reads the outbox and sends the events. It reads again after a notification, while there are more
+rows, or after a pause. The pause is short while the outbox is busy. When the outbox is quiet, the relay asks publishers
+to notify it.
 
 A relay that stops sends no more events. It waits for the answers to the events in flight, stores them, and gives its
 parts to other relays.
@@ -31,8 +32,8 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.listener import Listener
 from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.outbox.backlog import Backlog
 from supervisor.outbox.driver import Publisher
+from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.leadership import Leadership
 from supervisor.outbox.reader import Reader
 from supervisor.outbox.retention import tidy
@@ -74,27 +75,27 @@ class Relay:
         self, settings: Settings, database_url: str, publisher: Publisher, *, broker: str, relay: int | None = None
     ) -> None:
         self._settings = settings
-        self._backlog = Backlog(hold=settings.outbox_after_parking == "hold")
+        self._buffer = EventBuffer(hold=settings.outbox_after_parking == "hold")
         self._lead_link = _link(database_url, settings, "lead", patience_s=settings.outbox_lease_s / 3)
         self._look_link = _link(database_url, settings, "look", patience_s=settings.statement_timeout_s)
         self._write_link = _link(database_url, settings, "write", patience_s=settings.statement_timeout_s)
         self.lead = Leadership(
             self._lead_link,
             settings,
-            self._backlog,
+            self._buffer,
             broker=broker,
             on_change=self._look_soon,
             unsent=self._unsent,
             detail=self.figures,
             relay=relay,
         )
-        self._look = Reader(self._look_link, settings, self._backlog, relay=self.lead.id)
+        self._look = Reader(self._look_link, settings, self._buffer, relay=self.lead.id)
         self._wakeup = asyncio.Event()
         self.lateness = Lateness(_LIMITS)
         self._writer = Writer(
             self._write_link,
             settings,
-            self._backlog,
+            self._buffer,
             relay=self.lead.id,
             on_stored=self._wakeup.set,
             lateness=self.lateness,
@@ -102,7 +103,7 @@ class Relay:
         self._sender = Sender(
             publisher,
             settings,
-            self._backlog,
+            self._buffer,
             on_confirmed=self._writer.confirmed,
             on_refused=self._writer.refused,
             on_ended=self._wakeup.set,
@@ -137,7 +138,7 @@ class Relay:
         """Figures about this relay, for operators."""
         return {
             **self._counts(),
-            "in_hand": self._backlog.in_hand,
+            "in_hand": self._buffer.in_hand,
             "in_flight": self._sender.in_flight,
             "broker_error": self._sender.error or self._sender.closed.reason(),
         }
@@ -238,10 +239,10 @@ class Relay:
             if self._stopping or not self._sender.connected or not self.lead.holds:
                 await self._sleep(1.0)
                 continue
-            self._backlog.due()
+            self._buffer.due()
             self._sender.send()
             await self._refresh_held()
-            room = _BATCHES_IN_HAND * batch - self._backlog.in_hand
+            room = _BATCHES_IN_HAND * batch - self._buffer.in_hand
             if room < batch and (self._sender.in_flight or self._writer.waiting):
                 await self._sleep(1.0)  # until an event in flight is answered
                 continue
@@ -264,7 +265,7 @@ class Relay:
             self._next_look = time.monotonic() + self._pause
 
     def _has_unread(self) -> bool:
-        return any(part.more for part in self._backlog.parts.values() if not part.retiring)
+        return any(part.more for part in self._buffer.parts.values() if not part.retiring)
 
     def _next_pause(self, found: int) -> float:
         """Seconds until the next look if no notification comes. They grow while the outbox stays empty."""
@@ -284,7 +285,7 @@ class Relay:
         return min(longest, _LATE_PAUSE_S) if self._look.open else longest
 
     async def _sleep(self, pause: float) -> None:
-        due = self._backlog.next_due_s()
+        due = self._buffer.next_due_s()
         try:
             async with asyncio.timeout(min(pause, due if due is not None else pause)):
                 await self._wakeup.wait()
@@ -293,11 +294,11 @@ class Relay:
 
     async def _refresh_held(self) -> None:
         """Check whether an operator has freed held keys, after a notification and every few seconds."""
-        if not self._check_held and not (self._backlog.any_held and time.monotonic() > self._held_at + _HELD_EVERY_S):
+        if not self._check_held and not (self._buffer.any_held and time.monotonic() > self._held_at + _HELD_EVERY_S):
             return
         self._check_held = False
         self._held_at = time.monotonic()
-        before = self._backlog.held()
+        before = self._buffer.held()
         parts = list(before)
         try:
             held = await self._look_link.call(
@@ -306,7 +307,7 @@ class Relay:
         except (DatabaseUnavailable, DatabaseError):
             self._check_held = True  # the next look logs the error
             return
-        if self._backlog.released(held, before):
+        if self._buffer.released(held, before):
             self._look_now = True
 
     # ---- notifications, and reports of the other modules

@@ -1,9 +1,9 @@
 """Sends events to the broker, and keeps the connection to it.
 
-    backlog --take--> in flight --+-- confirmed ---------------> on_confirmed; the next event of its key is ready
+    buffer --take--> in flight --+-- confirmed ---------------> on_confirmed; the next event of its key is ready
                         up to     +-- refused -----------------> on_refused
-                      a window    +-- the topic is full -------> waits in the backlog; no attempt is counted
-                                  '-- broker gone or silent ---> back to the backlog; no attempt is counted
+                      a window    +-- the topic is full -------> waits in the buffer; no attempt is counted
+                                  '-- broker gone or silent ---> back to the buffer; no attempt is counted
 
     connection   away --connect--> connected; the window is small at first, and grows as events are confirmed
                    ^                 |
@@ -20,7 +20,7 @@ A failure has one of three causes:
 Always true: no event is sent while the broker is away. An event is in flight for at most 1.05 times the publish
 timeout. Every event that was sent ends in exactly one of the four ways above.
 
-Elsewhere: which event is next (backlog.py); storing the answers (writer.py); brokers (driver.py).
+Elsewhere: which event is next (event_buffer.py); storing the answers (writer.py); brokers (driver.py).
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from collections.abc import Callable
 from typing import Final
 
 from supervisor.db.connections.link import first_line
-from supervisor.outbox.backlog import Backlog
 from supervisor.outbox.closed_topics import ClosedTopics
 from supervisor.outbox.driver import Publisher
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
+from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
@@ -63,7 +63,7 @@ class Sender:
         self,
         publisher: Publisher,
         settings: Settings,
-        backlog: Backlog,
+        buffer: EventBuffer,
         *,
         on_confirmed: Callable[[Event], None],
         on_refused: Callable[[Event, str], None],
@@ -73,7 +73,7 @@ class Sender:
     ) -> None:
         self._publisher = publisher
         self._settings = settings
-        self._backlog = backlog
+        self._buffer = buffer
         self._on_confirmed = on_confirmed
         self._on_refused = on_refused
         self._on_ended = on_ended
@@ -108,12 +108,12 @@ class Sender:
     # ---- events
 
     def send(self) -> None:
-        """Send events from the backlog until the window is full."""
+        """Send events from the buffer until the window is full."""
         window = min(self._window, self._settings.outbox_batch)
         start, now = asyncio.get_running_loop().create_task, time.monotonic()
-        while self.connected and len(self._in_flight) < window and (event := self._backlog.take()) is not None:
+        while self.connected and len(self._in_flight) < window and (event := self._buffer.take()) is not None:
             if self.closed and (wait_s := self.closed.wait_s(event.topic)) > 0:
-                self._backlog.refused(event, wait_s)
+                self._buffer.refused(event, wait_s)
                 continue
             self._in_flight_of[event.part] += 1
             self._in_flight[event] = start(self._send(event)), now
@@ -132,7 +132,7 @@ class Sender:
         except EventRefused as error:
             self._on_refused(event, str(error))
         except TopicDown as error:
-            self._backlog.refused(event, self.closed.close(event.topic, mask(str(error))))
+            self._buffer.refused(event, self.closed.close(event.topic, mask(str(error))))
             self._repeats.tell(
                 log.warning,
                 "topic.full",
@@ -157,7 +157,7 @@ class Sender:
             if self.closed:
                 self.closed.open(event.topic)
             self._window = min(self._settings.outbox_batch, self._window * 2)
-            self._backlog.sent(event)
+            self._buffer.sent(event)
             self._on_confirmed(event)
         finally:
             self._ended(event)
@@ -177,7 +177,7 @@ class Sender:
 
     def _put_back(self, event: Event, reason: str) -> None:
         """Put back an event that may not have arrived; it is sent again once the broker is back."""
-        self._backlog.put_back(event)
+        self._buffer.put_back(event)
         self._lost(reason)
 
     async def end_silent(self) -> None:

@@ -1,6 +1,6 @@
 """Stores the broker's answers: confirmed events leave the outbox; refused ones count an attempt and are parked at last.
 
-    confirmed --+--> waiting --one batch per round trip--> stored, and removed from the backlog
+    confirmed --+--> waiting --one batch per round trip--> stored, and removed from the buffer
     refused ----'      ^ |
                        '-' database unreachable: tried again while this relay leads their parts
 
@@ -23,8 +23,8 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.outbox.backlog import Backlog
 from supervisor.outbox.event import Event
+from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.runtime.lateness import Lateness
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.secrets import mask
@@ -50,7 +50,7 @@ class Writer:
         self,
         link: Link,
         settings: Settings,
-        backlog: Backlog,
+        buffer: EventBuffer,
         *,
         relay: int,
         on_stored: Callable[[], None],
@@ -59,7 +59,7 @@ class Writer:
         self._lateness = lateness or Lateness({})
         self._link = link
         self._settings = settings
-        self._backlog = backlog
+        self._buffer = buffer
         self._relay = relay
         self._on_stored = on_stored
         self._confirmed: deque[Event] = deque()
@@ -130,7 +130,7 @@ class Writer:
     async def _store_confirmed(self) -> None:
         batch = list(islice(self._confirmed, _MOST_AT_ONCE))
         settings = self._settings
-        still_led = {event: token for event in batch if (token := self._backlog.token(event)) is not None}
+        still_led = {event: token for event in batch if (token := self._buffer.token(event)) is not None}
         if still_led:
             await self._link.call(
                 lambda conn: relay_sql.confirm_events(
@@ -146,14 +146,14 @@ class Writer:
             self._confirmed.popleft()
             self._waiting_of[event.part] -= 1
             if event in still_led:
-                self._backlog.remove(event)
+                self._buffer.remove(event)
         self._count("published", len(batch))
         self._on_stored()
 
     async def _store_refused(self) -> None:
         batch = list(islice(self._refused, _MOST_AT_ONCE))
         settings = self._settings
-        still_led = {event: token for event, _ in batch if (token := self._backlog.token(event)) is not None}
+        still_led = {event: token for event, _ in batch if (token := self._buffer.token(event)) is not None}
         answers: dict[int, relay_sql.Refusal] = {}
         if still_led:
             found = await self._link.call(
@@ -181,7 +181,7 @@ class Writer:
             elif event in still_led:
                 # The event is not in the outbox. An earlier try parked it and the answer was lost, or an operator
                 # removed it. Treat its key as held until the database shows whether it is.
-                self._backlog.parked(event)
+                self._buffer.parked(event)
         self._on_stored()
 
     def _charged(self, event: Event, reason: str, answer: relay_sql.Refusal) -> None:
@@ -196,10 +196,10 @@ class Writer:
         }
         if answer.parked:
             self._count("parked")
-            self._backlog.parked(event)
+            self._buffer.parked(event)
             self._repeats.tell(log.error, "event.parked", **facts, remedy="supervisor outbox list, replay or drop")
         else:
-            self._backlog.refused(event, answer.wait_s)
+            self._buffer.refused(event, answer.wait_s)
             self._repeats.tell(log.warning, "event.refused", **facts, again_in_s=round(answer.wait_s, 1))
 
     def _count(self, what: str, events: int = 1) -> None:

@@ -19,7 +19,7 @@ from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, m
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
-from supervisor.runtime import sealing, secrets
+from supervisor.runtime import encryption, secrets
 from supervisor.settings.environment import (
     BROKERS,
     SECRETS,
@@ -113,7 +113,7 @@ class Settings(Fields):
     @classmethod
     def _check_keys(cls, value: SecretStr | None) -> SecretStr | None:
         if value is not None:
-            sealing.Keyring(value.get_secret_value())
+            encryption.Keyring(value.get_secret_value())
         return value
 
     @field_validator("health_port", "dashboard_port", mode="before")
@@ -221,7 +221,7 @@ class Settings(Fields):
             secrets.remember(
                 secrets.CheckedAddress("", secrets=tuple(key.strip() for key in keys.split(",") if key.strip()))
             )
-            sealing.use(keys)
+            encryption.use(keys)
         for broker in BROKERS:
             if value := getattr(self, broker):
                 secrets.remember(secrets.CheckedAddress("", secrets=broker_secrets(value.get_secret_value())))

@@ -15,7 +15,7 @@ from supervisor import adapters
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.model.handler import Handler
-from supervisor.runtime.sealing import open_
+from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row

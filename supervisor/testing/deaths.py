@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import current_step
-from supervisor.testing.drain import Call, Runs
-from supervisor.testing.surroundings import OnConnection, on_connection
+from supervisor.testing.due_jobs import Call, Runs
+from supervisor.testing.job_services import OnConnection, on_connection
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.steps import StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.drain import Actions
+    from supervisor.testing.due_jobs import Actions
     from supervisor.testing.perform import Performance
+    from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
-    from supervisor.worker.services import Offers
 
 
 class Died(BaseException):

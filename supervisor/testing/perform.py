@@ -23,13 +23,13 @@ from supervisor.testing import own_loop
 from supervisor.testing.hooks import call_in_thread, call_outside, concerning, provided
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
+from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
-from supervisor.worker.services import WorkerRunServices
 
 if TYPE_CHECKING:
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.job import Lend
-    from supervisor.worker.services import Offers
+    from supervisor.worker.job_services import Offers
     from supervisor.worker.transactions import FinishingTransaction
 
 
@@ -53,7 +53,7 @@ class Performance:
     """One run of a handler. After it, `run.outcome` says how it ended. `run.handler` is None if the kind is unknown.
 
     Args:
-        offers: What the Job object of the handler needs from its surroundings (surroundings.py).
+        offers: What the Job object of the handler needs from its surroundings (job_services.py).
         cancel: Ask the handler to stop as soon as it has begun.
     """
 

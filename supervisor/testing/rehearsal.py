@@ -8,7 +8,7 @@ Always true: nothing is committed, wherever this process dies. It has one connec
 transactions are read-only, except for those here. Each of these has a row that would make a commit fail. In a process
 for handlers with `rehearse=True`, other connections are allowed.
 
-Elsewhere: refusing connections (runtime/outside_calls.py); how a handler is run (perform.py, drain.py).
+Elsewhere: refusing connections (runtime/outside_calls.py); how a handler is run (perform.py, due_jobs.py).
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.handler import registry
 from supervisor.runtime.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
-from supervisor.testing.drain import Actions, Runs, carry_out
+from supervisor.testing.due_jobs import Actions, Runs, carry_out
 from supervisor.worker.registry import import_handlers
 
 if TYPE_CHECKING:
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.testing.ran import Ran
-    from supervisor.worker.services import Offers
+    from supervisor.worker.job_services import Offers
 
 _USUAL_S: Final = 60.0
 _MOST_S: Final = 600.0

@@ -13,9 +13,9 @@ from supervisor.model.backoff import Backoff, jitter_range
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
 from supervisor.model.outcome import Outcome
+from supervisor.testing.job_services import OneRun, without_database
 from supervisor.testing.perform import Performance
 from supervisor.testing.ran import Ran
-from supervisor.testing.surroundings import OneRun, without_database
 from supervisor.testing.transitions import JobEvent, Status, apply
 from supervisor.worker.result_writer import settlement_of
 

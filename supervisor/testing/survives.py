@@ -4,7 +4,7 @@
 
 Each of these trials begins with the same database: on a connection in a transaction, all of it is undone afterwards.
 
-Elsewhere: how a process dies (deaths.py); running the jobs (drain.py); the page for users (docs/testing.md).
+Elsewhere: how a process dies (deaths.py); running the jobs (due_jobs.py); the page for users (docs/testing.md).
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from supervisor.db.statements import queue_schema
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.testing.deaths import DeathPlan, MortalRuns
-from supervisor.testing.drain import Call, carry_out
+from supervisor.testing.due_jobs import Call, carry_out
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.steps import GatheredJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.drain import Actions
+    from supervisor.testing.due_jobs import Actions
     from supervisor.testing.ran import Ran
 
 _MOST_RUNS: Final = 10_000

@@ -19,8 +19,8 @@ Always true:
 * If there is no thread or no memory for a job, the job is released without a charge, and no job starts for a moment.
 * Each run has its own context variables. No other run, and no part of the worker, sees what a handler sets there.
 
-Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); what a handler's Job can do (services.py);
-killing a worker whose handler ignores its deadline (parent/workers/deadlines.py).
+Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); what a handler's Job can do
+(job_services.py); killing a worker whose handler ignores its deadline (parent/workers/deadlines.py).
 """
 
 import asyncio
@@ -46,10 +46,10 @@ from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_bac
 from supervisor.worker.garbage import GarbageThreshold
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
+from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.services import Offers
 from supervisor.worker.threads import NoThread, Threads
 
 _LEASE_RECHECK_S = 0.05

@@ -11,7 +11,7 @@ raises. The end is on the scoreboard before anything else happens. The thread of
 the event loop may be blocked, and if the worker dies before the loop runs again, the job must not be charged. The
 caller runs each call in its own context variables, so the log fields that it binds belong to this job only.
 
-Elsewhere: when and where a job starts (executor.py); what its Job can do (services.py); spans (tracing.py); what
+Elsewhere: when and where a job starts (executor.py); what its Job can do (job_services.py); spans (tracing.py); what
 frameworks keep per thread (frameworks.py).
 """
 
@@ -38,8 +38,8 @@ from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.job_services import Offers, WorkerRunServices
 from supervisor.worker.run import Run
-from supervisor.worker.services import Offers, WorkerRunServices
 from supervisor.worker.tracing import NO_SPAN, RunSpan
 
 

@@ -72,6 +72,7 @@ from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, StartFailed
+from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
@@ -79,7 +80,6 @@ from supervisor.worker.orphan import keep_alive
 from supervisor.worker.progress import Progress
 from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.services import Offers
 from supervisor.worker.session import Session
 from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate

@@ -13,7 +13,7 @@ Always true:
 * A run that its handler's own transaction has ended is not acknowledged again.
 
 Elsewhere: starting and stopping (executor.py); the writes (result_writer.py); what a handler can do with its Job
-(services.py).
+(job_services.py).
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
-from supervisor.runtime.sealing import seal
+from supervisor.runtime.encryption import seal
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""

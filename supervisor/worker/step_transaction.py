@@ -3,7 +3,7 @@
 Always true: if an earlier run has committed the step, nothing is written again. Then the block is left at the first use
 of its connection, and `value` is what that run has stored.
 
-Elsewhere: the other steps (steps.py); the connection in such a case (db/connections/committed.py).
+Elsewhere: the other steps (steps.py); the connection in such a case (db/connections/committed_step.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from supervisor.db.connections.committed import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
+from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
 from supervisor.db.queries.steps import StepNote, StoredStep, note_steps, note_steps_sync
 from supervisor.model.outcome import is_failure
 from supervisor.model.return_values import Unstorable

@@ -71,7 +71,7 @@ log = get_logger("worker")
 
 
 class Store(Protocol):
-    """Where the steps of runs are stored: StepStore in a worker, those of testing/surroundings.py in a test."""
+    """Where the steps of runs are stored: StepStore in a worker, those of testing/job_services.py in a test."""
 
     async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
         """Store *step*, and return when it is stored."""

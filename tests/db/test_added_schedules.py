@@ -12,7 +12,7 @@ import pytest
 from supervisor import handler
 from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, InvalidSchedule
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 from supervisor.schedules import add_schedule, remove_schedule, run_schedule, schedules, set_schedule
 from tests.db.test_cron import declare, due_now, entry, look
 from tests.db.test_plans import buffers
@@ -113,13 +113,13 @@ def test_sql_says_what_is_wrong(db: Database, call: str, text: str) -> None:
 
 
 def test_payloads_are_encrypted_where_there_are_keys(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealing, "_is_read", True)
-    monkeypatch.setattr(sealing, "_keyring", sealing.Keyring("b2xkIGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4="))
+    monkeypatch.setattr(encryption, "_is_read", True)
+    monkeypatch.setattr(encryption, "_keyring", encryption.Keyring("b2xkIGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4="))
     conn = db.connect()
     add_schedule(conn, "n", "k", {"secret": 4711}, cron="* * * * *")
     job = run_schedule(conn, "n").id
     assert db.value("select payload::text from supervisor.schedule") == json.dumps(stored(db, job)["payload"])
-    assert json.loads(sealing.open_(json.dumps(stored(db, job)["payload"]))) == {"secret": 4711}
+    assert json.loads(encryption.open_(json.dumps(stored(db, job)["payload"]))) == {"secret": 4711}
 
 
 def test_a_look_reads_few_of_many_schedules(db: Database) -> None:

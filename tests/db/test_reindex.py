@@ -13,7 +13,7 @@ from supervisor.db.connections.link import Link
 from supervisor.parent.health import HealthState
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.maintenance.reindex import Reindexer
-from supervisor.parent.maintenance.reindex_turn import RebuildLimits
+from supervisor.parent.maintenance.reindex_round import RebuildLimits
 from supervisor.parent.periodic import Periodic
 from supervisor.settings import Settings
 from tests.support.bloat import SESSION, bloat, left, remembered, sizes, under_way, vacuum

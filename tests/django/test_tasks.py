@@ -18,7 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor.django import interface
 from supervisor.django.backend import Backend
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.libraries import DJANGO_NAMES
@@ -176,8 +176,8 @@ def said(text: str) -> set[str]:
 
 
 def test_encrypted_jobs_are_read(django_conn: Any, shop: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealing, "_keyring", sealing.Keyring(KEY))
-    monkeypatch.setattr(sealing, "_is_read", True)
+    monkeypatch.setattr(encryption, "_keyring", encryption.Keyring(KEY))
+    monkeypatch.setattr(encryption, "_is_read", True)
     with transaction.atomic():
         result = add.enqueue(40, b=2)
         assert (result.args, result.kwargs) == ([40], {"b": 2})

@@ -7,7 +7,7 @@ import pytest
 import supervisor
 from supervisor.doctor import Level, Thresholds
 from supervisor.doctor.report import commands
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 from tests.doctor.conftest import Patient, matching
 from tests.e2e.test_encryption import KEY, OTHER
 from tests.support.queue import Holder, enqueue
@@ -88,9 +88,9 @@ def test_wishes_for_wake_ups_of_the_dead(patient: Patient) -> None:
 
 def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their kind has a handler, so the remedy is the key. With it they run at once."""
-    db, known, ring = patient.db, frozenset({"t.noop"}), sealing.Keyring(KEY)
-    monkeypatch.setattr(sealing, "_keyring", ring)
-    monkeypatch.setattr(sealing, "_is_read", True)
+    db, known, ring = patient.db, frozenset({"t.noop"}), encryption.Keyring(KEY)
+    monkeypatch.setattr(encryption, "_keyring", ring)
+    monkeypatch.setattr(encryption, "_is_read", True)
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
     without = service(processes=1, payload_keys=OTHER)
     supervisor.enqueue(db.connect(), "t.noop")

@@ -9,7 +9,7 @@ import pytest
 from supervisor import enqueue, enqueue_many, result_of, signal
 from supervisor.errors import CannotDecrypt
 from supervisor.model.new_job import NewJob
-from supervisor.runtime import sealing
+from supervisor.runtime import encryption
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.service import Service
@@ -27,8 +27,8 @@ select string_agg(t::text, ' ') from (
 
 @pytest.fixture(autouse=True)
 def _keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealing, "_keyring", sealing.Keyring(KEY))
-    monkeypatch.setattr(sealing, "_is_read", True)
+    monkeypatch.setattr(encryption, "_keyring", encryption.Keyring(KEY))
+    monkeypatch.setattr(encryption, "_is_read", True)
 
 
 def test_nothing_readable_is_stored_and_everything_is_read(
@@ -57,7 +57,7 @@ def test_nothing_readable_is_stored_and_everything_is_read(
     assert "12.50" not in stored
 
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
-    key = sealing.Keyring(KEY).ids[0]
+    key = encryption.Keyring(KEY).ids[0]
     shown = cli("jobs", "show", str(approval.id)).out
     assert f"encrypted with key {key} (--decrypt shows it)" in shown
     assert "(encrypted)" in shown

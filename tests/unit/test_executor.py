@@ -19,10 +19,10 @@ from supervisor.model.handler import registry
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.worker.executor import Executor
+from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.services import Offers
 from tests.support.waiting import wait_until_async
 
 

@@ -14,7 +14,7 @@ from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.model.forecast import words
-from supervisor.runtime.sealing import key_of
+from supervisor.runtime.encryption import key_of
 from supervisor.story import steps_of, tell
 
 MOST_SHOWN: Final = 256 * 1024

@@ -10,9 +10,9 @@ from dataclasses import asdict
 from typing import Any, Final, TypeAlias
 
 from supervisor.dashboard import parameters
-from supervisor.dashboard.pages.workers import fleet
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.worker_reports import fleet
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import gates as gates_sql

@@ -24,7 +24,7 @@ from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.queries.worker import numbers
 from supervisor.db.sending import array, ask
 from supervisor.errors import InvalidJob
-from supervisor.runtime.sealing import seal
+from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation

@@ -12,7 +12,7 @@ from psycopg import AsyncConnection, Connection
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.db.queries.worker import numbers, texts
 from supervisor.model.log_lines import LogLine, read_lines
-from supervisor.runtime.sealing import key_of, open_, seal
+from supervisor.runtime.encryption import key_of, open_, seal
 
 MOST_RUNS: Final = 20
 """The most runs of one job whose logs are kept."""

@@ -41,7 +41,7 @@ from supervisor.errors import (
     SchemaMissing,
     SupervisorError,
 )
-from supervisor.runtime.sealing import open_
+from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter

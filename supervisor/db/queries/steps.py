@@ -11,7 +11,7 @@ from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.worker import numbers, quoted, texts
-from supervisor.runtime.sealing import open_, seal
+from supervisor.runtime.encryption import open_, seal
 
 
 class StoredStep(NamedTuple):

@@ -1,6 +1,6 @@
 """Operations for Django tasks on a caller's connection.
 
-Always true: payloads and results are decrypted here (runtime/sealing.py).
+Always true: payloads and results are decrypted here (runtime/encryption.py).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.sending import ask, send
-from supervisor.runtime.sealing import key_of, open_
+from supervisor.runtime.encryption import key_of, open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation

@@ -19,7 +19,7 @@ wait if the rebuild failed, if the index came out as large as before, or if it w
 Always true: a drain does not wait for a rebuild but ends it. At most one rebuild runs in the cluster. Only indexes of
 our own tables are touched, and only leftovers that are named after one of them.
 
-Elsewhere: what is done with that connection (reindex_turn.py); when an index may be tried (reindex_policy.py); the
+Elsewhere: what is done with that connection (reindex_round.py); when an index may be tried (reindex_policy.py); the
 statements (db/queries/reindex.py); how the waste is estimated (db/queries/database_health.sql).
 """
 
@@ -37,7 +37,7 @@ from supervisor.db.queries.reindex import Past
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.idle import IdleBackoff
-from supervisor.parent.maintenance.reindex_turn import GaveWay, Hindered, RebuildLimits, RebuildRefused, ReindexTurn
+from supervisor.parent.maintenance.reindex_round import GaveWay, Hindered, RebuildLimits, RebuildRefused, ReindexRound
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
@@ -132,7 +132,7 @@ class Reindexer:
                 work_s=limits.work_s,
             ) as conn:
                 if conn is not None:
-                    await self._lead(ReindexTurn(conn, self._link, self._schema, limits))
+                    await self._lead(ReindexRound(conn, self._link, self._schema, limits))
         except reindex_sql.Pooled:
             self._refuse(
                 "the database's address leads through a transaction pooler, where a rebuild's limits would be lost",
@@ -177,12 +177,12 @@ class Reindexer:
         chosen = max(ready, key=lambda index: index.gain_bytes or 0, default=None)
         return left, None if chosen is None else (chosen, past.get(chosen.name))
 
-    async def _lead(self, turn: ReindexTurn) -> None:
-        left, chosen = await self._wanted(turn.conn)  # read again: another supervisor may have led until now
+    async def _lead(self, round_: ReindexRound) -> None:
+        left, chosen = await self._wanted(round_.conn)  # read again: another supervisor may have led until now
         for index, _ in left:
-            await turn.clear(index)
+            await round_.clear(index)
         if chosen is not None:
-            await turn.rebuild(*chosen)
+            await round_.rebuild(*chosen)
 
     def _refuse(self, reason: str, remedy: str, table: str | None) -> None:
         self._refused[table] = time.monotonic() + _REFUSED_S

@@ -9,7 +9,7 @@ do.
 Always true: no decision depends on it. If a write fails, no job suffers, and the next round tries again.
 
 Elsewhere: the notification (`look` in db/queries/dashboard.sql, parent/dispatch/notifications.py); the page that shows
-this (dashboard/pages/workers.py).
+this (dashboard/worker_reports.py).
 """
 
 import asyncio

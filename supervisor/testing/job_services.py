@@ -26,7 +26,7 @@ from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
 from supervisor.model.handler import registry
 from supervisor.testing import own_loop
-from supervisor.worker.services import Offers
+from supervisor.worker.job_services import Offers
 from supervisor.worker.step_store import finish_on
 from supervisor.worker.transactions import Transactions
 

@@ -29,7 +29,7 @@ async def page(answers: SharedAnswers, settings: Settings) -> Page:
     if report is not None and any(finding.check == "database" for finding in report.findings):
         answers.forget("doctor")  # the database did not answer: check again for the next page
     return Page(
-        "health.html",
+        "database_health.html",
         "Health",
         {**data, "doctor": None if report is None else report.document()},
         {"findings": None if report is None else report.at_least(Level.NOTE)},

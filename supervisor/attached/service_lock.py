@@ -27,8 +27,8 @@ _PREFIX: Final = "application-"
 _READY: Final = b"ready"
 
 
-class Turn:
-    """The turn of this process to run the service of *settings*."""
+class ServiceLock:
+    """The lock that a process holds while it runs the service of *settings*."""
 
     def __init__(self, settings: Settings) -> None:
         what = (settings.redacted(), os.getcwd(), _namespace())
@@ -47,7 +47,7 @@ class Turn:
             self._remove_left()
         except BlockingIOError:
             return False
-        except OSError:  # there is no place for the file: each process has its turn
+        except OSError:  # there is no place for the file: each process runs a service
             return True
         return True
 
@@ -83,14 +83,14 @@ class Turn:
             os.pwrite(self._fd, _READY, 0)
 
     def other_is_ready(self) -> bool:
-        """Whether the service of the process that has the turn runs."""
+        """Whether the service of the process that has the lock runs."""
         try:
             return self._path.read_bytes() == _READY
         except OSError:
             return False
 
     def leave(self) -> None:
-        """Give the turn to the next process."""
+        """Leave the lock to the next process."""
         if self._fd is not None:
             fd, self._fd = self._fd, None
             with contextlib.suppress(OSError):

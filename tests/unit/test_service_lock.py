@@ -1,19 +1,19 @@
-"""One of several processes has the turn to run an application's service."""
+"""One of several processes has the lock to run an application's service."""
 
 import os
 from pathlib import Path
 
-from supervisor.attached.turn import Turn
+from supervisor.attached.service_lock import ServiceLock
 from supervisor.settings import Settings
 from tests.support.waiting import wait_until
 
 
-def test_one_has_the_turn_and_the_next_takes_it(tmp_path: Path) -> None:
+def test_one_has_the_lock_and_the_next_takes_it(tmp_path: Path) -> None:
     settings = Settings(run_dir=tmp_path)
-    first, second = Turn(settings), Turn(settings)
+    first, second = ServiceLock(settings), ServiceLock(settings)
 
     assert first.take()
-    assert first.take(), "it keeps the turn when its service starts again"
+    assert first.take(), "it keeps the lock when its service starts again"
     assert not second.take()
     assert not second.other_is_ready()
     first.note_ready()
@@ -28,25 +28,25 @@ def test_one_has_the_turn_and_the_next_takes_it(tmp_path: Path) -> None:
 
 def test_files_of_killed_processes_are_removed(tmp_path: Path) -> None:
     (tmp_path / "application-41-of-a-killed-one").touch()
-    living, turn = (Turn(Settings(run_dir=tmp_path, handlers=name)) for name in ("shop", "mail"))
+    living, lock = (ServiceLock(Settings(run_dir=tmp_path, handlers=name)) for name in ("shop", "mail"))
     assert living.take()
-    assert turn.take()
+    assert lock.take()
     assert len(list(tmp_path.iterdir())) == 2
-    turn.leave()
+    lock.leave()
     living.leave()
 
 
 def test_other_settings_are_another_service(tmp_path: Path) -> None:
-    turns = [Turn(Settings(run_dir=tmp_path, handlers=name)) for name in ("shop", "mail")]
-    assert all(turn.take() for turn in turns)
-    for turn in turns:
-        turn.leave()
+    locks = [ServiceLock(Settings(run_dir=tmp_path, handlers=name)) for name in ("shop", "mail")]
+    assert all(lock.take() for lock in locks)
+    for lock in locks:
+        lock.leave()
 
 
-def test_a_forked_child_does_not_hold_the_turn(tmp_path: Path) -> None:
+def test_a_forked_child_does_not_hold_the_lock(tmp_path: Path) -> None:
     """As the processes of a pool that outlive a killed application."""
     settings = Settings(run_dir=tmp_path)
-    first = Turn(settings)
+    first = ServiceLock(settings)
     assert first.take()
     reader, writer = os.pipe()
     if (child := os.fork()) == 0:
@@ -57,14 +57,14 @@ def test_a_forked_child_does_not_hold_the_turn(tmp_path: Path) -> None:
     try:
         assert first._fd is not None
         os.close(first._fd)  # as the kernel does after a death
-        wait_until(Turn(settings).take, 5, "the child has closed the file")
+        wait_until(ServiceLock(settings).take, 5, "the child has closed the file")
     finally:
         os.close(writer)
         os.waitpid(child, 0)
 
 
-def test_without_a_place_for_the_file_each_has_its_turn(tmp_path: Path) -> None:
+def test_without_a_place_for_the_file_each_has_a_service(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     settings = Settings(run_dir=tmp_path / "file" / "below")
-    assert Turn(settings).take()
-    assert Turn(settings).take()
+    assert ServiceLock(settings).take()
+    assert ServiceLock(settings).take()

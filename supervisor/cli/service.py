@@ -118,7 +118,7 @@ def migrate(
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.error_report import wrong_use
-    from supervisor.db.chosen import database
+    from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
     from supervisor.db.schema.migrate import known_version
     from supervisor.db.schema.migrate import migrate as apply

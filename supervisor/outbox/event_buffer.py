@@ -36,7 +36,7 @@ MOST_WAITING: Final = 100_000
 
 
 @dataclass(slots=True)
-class Part:
+class OutboxPart:
     """One part of the key space that this relay leads.
 
     Attributes:
@@ -72,11 +72,11 @@ class Part:
         return min(known, default=self.pos + 1)
 
 
-HeldKeys: TypeAlias = dict[int, tuple[Part, frozenset[str]]]
+HeldKeys: TypeAlias = dict[int, tuple[OutboxPart, frozenset[str]]]
 """For each part that this relay leads: the part, and the keys that were held at that moment."""
 
 
-class Backlog:
+class EventBuffer:
     """The events in hand of all parts that one relay leads.
 
     Args:
@@ -86,19 +86,19 @@ class Backlog:
     def __init__(self, *, hold: bool, now: Callable[[], float] = time.monotonic) -> None:
         self._hold = hold
         self._now = now
-        self.parts: dict[int, Part] = {}
-        self._ready: deque[tuple[Part, Event]] = deque()
+        self.parts: dict[int, OutboxPart] = {}
+        self._ready: deque[tuple[OutboxPart, Event]] = deque()
         self._due: list[tuple[float, int, int]] = []  # when, part, id
         self._removed_since_look: set[int] = set()
-        self._led_at_look: dict[int, Part] = {}
+        self._led_at_look: dict[int, OutboxPart] = {}
         self.in_hand = 0
 
     # ---- parts
 
-    def gain(self, number: int, token: int, pos: int, held: Iterable[str] = ()) -> Part:
+    def gain(self, number: int, token: int, pos: int, held: Iterable[str] = ()) -> OutboxPart:
         """Begin to lead a part, and read it from *pos* on."""
         self.lose(number)
-        part = self.parts[number] = Part(number, token, pos, held=set(held))
+        part = self.parts[number] = OutboxPart(number, token, pos, held=set(held))
         return part
 
     def lose(self, number: int) -> None:
@@ -123,7 +123,7 @@ class Backlog:
         self._removed_since_look.clear()
         self._led_at_look = dict(self.parts)
 
-    def part_at_look(self, number: int) -> Part | None:
+    def part_at_look(self, number: int) -> OutboxPart | None:
         """The part with this number; None if it was lost after `begin_look`, even if this relay leads it again."""
         part = self.parts.get(number)
         return part if part is not None and self._led_at_look.get(number) is part else None
@@ -298,16 +298,16 @@ class Backlog:
 
     # ---- inside
 
-    def _part(self, event: Event) -> Part | None:
+    def _part(self, event: Event) -> OutboxPart | None:
         """The part that has *event* in hand; None if the event is no longer in hand."""
         part = self.parts.get(event.part)
         return part if part is not None and part.hand.get(event.id) is event else None
 
-    def _drop(self, part: Part, event: Event) -> None:
+    def _drop(self, part: OutboxPart, event: Event) -> None:
         if part.hand.pop(event.id, None) is not None:
             self.in_hand -= 1
 
-    def _advance(self, part: Part, event: Event) -> None:
+    def _advance(self, part: OutboxPart, event: Event) -> None:
         assert event.key is not None
         line = part.lines.get(event.key)
         if line and event in line:
@@ -318,7 +318,7 @@ class Backlog:
             del part.lines[event.key]
         self._reread(part, event.key)
 
-    def _wait(self, part: Part, event: Event, wait_s: float) -> None:
+    def _wait(self, part: OutboxPart, event: Event, wait_s: float) -> None:
         if event.key is not None:
             part.blocked.add(event.key)
             self._skip_line(part, event)
@@ -327,7 +327,7 @@ class Backlog:
         part.waiting[event.id] = event.key
         heapq.heappush(self._due, (self._now() + wait_s, part.number, event.id))
 
-    def _skip_line(self, part: Part, event: Event) -> None:
+    def _skip_line(self, part: OutboxPart, event: Event) -> None:
         """Skip all other events of the key of *event*."""
         assert event.key is not None
         for other in part.lines.pop(event.key, ()):
@@ -335,7 +335,7 @@ class Backlog:
                 _lower(part.skipped, event.key, other.id)
                 self._drop(part, other)
 
-    def _reread(self, part: Part, key: str) -> None:
+    def _reread(self, part: OutboxPart, key: str) -> None:
         """Let the skipped events of *key* be read again, because the key is free."""
         lowest = part.skipped.pop(key, None)
         if lowest is not None:

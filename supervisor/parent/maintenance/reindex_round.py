@@ -1,4 +1,4 @@
-"""What the leading supervisor does in one turn: it drops leftovers of earlier rebuilds, and rebuilds one index.
+"""What the leading supervisor does in one round: it drops leftovers of earlier rebuilds, and rebuilds one index.
 
     allowed (server, role) --> nothing hinders it --> note the start --> rebuild, watch for waiters --> note the end
       '--> RebuildRefused        '--> Hindered                             '--> GaveWay
@@ -71,8 +71,8 @@ class GaveWay(Exception):
     """Another session waited for the rebuild, so the rebuild was ended."""
 
 
-class ReindexTurn:
-    """One turn. *conn* is the connection of the rebuild, and *link* is for everything else."""
+class ReindexRound:
+    """One round. *conn* is the connection of the rebuild, and *link* is for everything else."""
 
     def __init__(self, conn: ServiceConnection, link: Caller, schema: str, limits: RebuildLimits) -> None:
         self.conn = conn

@@ -5,31 +5,31 @@ import random
 from collections.abc import Iterable
 from typing import Any, cast
 
-from supervisor.outbox.backlog import MOST_OF_A_KEY, Backlog
 from supervisor.outbox.event import Event
+from supervisor.outbox.event_buffer import MOST_OF_A_KEY, EventBuffer
 from supervisor.outbox.writer import Writer
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until_async
 
 
 class World:
-    """A book over a table of pending events, as reader.py reads it."""
+    """A buffer over a table of pending events, as reader.py reads it."""
 
     def __init__(self, *, hold: bool = True, part: int = 0) -> None:
         self.now = 0.0
-        self.book = Backlog(hold=hold, now=lambda: self.now)
+        self.buffer = EventBuffer(hold=hold, now=lambda: self.now)
         self.rows: dict[int, str | None] = {}
         self.attempts: dict[int, int] = {}
         self.wait_until: dict[int, float] = {}
-        self.book.gain(part, 1, -1)
-        self.part = self.book.parts[part]
+        self.buffer.gain(part, 1, -1)
+        self.part = self.buffer.parts[part]
         self.lowest_new = 10**9
         self.seen: tuple[int, list[tuple[int, str | None, float]]] | None = None
 
     def lead_again(self, held: Iterable[str] = ()) -> None:
         """The part is lost, and led again from its beginning."""
-        self.book.lose(self.part.number)
-        self.part = self.book.gain(self.part.number, 1, -1, held)
+        self.buffer.lose(self.part.number)
+        self.part = self.buffer.gain(self.part.number, 1, -1, held)
 
     def look(self, limit: int = 1000) -> None:
         self.begin(limit)
@@ -37,7 +37,7 @@ class World:
 
     def begin(self, limit: int = 1000) -> None:
         """A look is on its way: this is what it has seen."""
-        self.book.begin_look()
+        self.buffer.begin_look()
         self.part.pos = min(self.part.pos, self.lowest_new - 1)
         self.lowest_new = 10**9
         found = sorted(row for row in self.rows if row > self.part.pos)[:limit]
@@ -53,7 +53,7 @@ class World:
             (Event(row, 0, "t", key, str(row), b"", "{}", 0.0, 0), max(0.0, until - self.now))
             for row, key, until in found
         ]
-        self.book.answer(events, {0: pos}, {0: found[-1][0]} if found else {})
+        self.buffer.answer(events, {0: pos}, {0: found[-1][0]} if found else {})
 
     def commit(self, row: int, key: str | None) -> None:
         """A row becomes visible: the next look finds it, at its place, wherever the position is."""
@@ -62,14 +62,14 @@ class World:
 
     def take_all(self) -> list[Event]:
         taken = []
-        while (event := self.book.take()) is not None:
+        while (event := self.buffer.take()) is not None:
             taken.append(event)
         return taken
 
     def publish(self, event: Event) -> None:
-        self.book.sent(event)
+        self.buffer.sent(event)
         del self.rows[event.id]
-        self.book.remove(event)
+        self.buffer.remove(event)
 
 
 def ids(events: list[Event]) -> list[int]:
@@ -101,9 +101,9 @@ def test_what_leaves_while_it_is_read_again_is_not_sent_again() -> None:
     world.rows = {1: None}
     world.look()
     [event] = world.take_all()
-    world.book.begin_look()  # its snapshot still has the row
+    world.buffer.begin_look()  # its snapshot still has the row
     world.publish(event)
-    world.book.add(Event(1, 0, "t", None, "1", b"", "{}", 0.0, 0), 0.0)
+    world.buffer.add(Event(1, 0, "t", None, "1", b"", "{}", 0.0, 0), 0.0)
     assert world.take_all() == []
 
 
@@ -112,13 +112,13 @@ def test_a_refused_event_keeps_its_key_and_nothing_else() -> None:
     world.rows = {1: "a", 2: "a", 3: "b", 4: None}
     world.look()
     bad = world.take_all()[0]
-    world.book.refused(bad, 5.0)
+    world.buffer.refused(bad, 5.0)
     world.rows[5] = "a"
     world.look()
     assert world.take_all() == []
-    assert world.book.in_hand == 2, "only what is in flight"
+    assert world.buffer.in_hand == 2, "only what is in flight"
     world.now = 6.0
-    assert world.book.due() == 1
+    assert world.buffer.due() == 1
     world.look()
     [again] = world.take_all()
     assert again.id == 1
@@ -133,13 +133,13 @@ def test_a_parked_event_holds_its_key_until_it_is_released() -> None:
     world.look()
     [bad] = world.take_all()
     del world.rows[1]
-    world.book.parked(bad)
+    world.buffer.parked(bad)
     world.rows[3] = "a"
     world.look()
     assert world.take_all() == []
-    assert world.book.any_held
-    assert world.book.released([(0, "a")]) == 0
-    assert world.book.released([]) == 1
+    assert world.buffer.any_held
+    assert world.buffer.released([(0, "a")]) == 0
+    assert world.buffer.released([]) == 1
     world.look()
     [second] = world.take_all()
     assert second.id == 2
@@ -151,7 +151,7 @@ def test_where_nothing_is_held_the_key_goes_on() -> None:
     world.look()
     [bad] = world.take_all()
     del world.rows[1]
-    world.book.parked(bad)
+    world.buffer.parked(bad)
     assert ids(world.take_all()) == [2]
 
 
@@ -160,7 +160,7 @@ def test_a_hot_key_does_not_fill_the_hand() -> None:
     world.rows |= dict.fromkeys(range(1000), "hot") | {1000: "cold"}
     world.look(5000)
     assert ids(world.take_all()) == [0, 1000]
-    assert world.book.in_hand == MOST_OF_A_KEY + 1
+    assert world.buffer.in_hand == MOST_OF_A_KEY + 1
 
 
 def test_what_a_look_brings_from_behind_a_key_that_was_set_back_meanwhile_waits_for_the_next() -> None:
@@ -184,20 +184,20 @@ def test_a_lost_part_gives_everything_back() -> None:
     world.rows = {1: "a", 2: None, 3: "a"}
     world.look()
     flying = world.take_all()
-    world.book.lose(0)
-    assert world.book.in_hand == 0
+    world.buffer.lose(0)
+    assert world.buffer.in_hand == 0
     for event in flying:
-        assert world.book.token(event) is None
-        world.book.sent(event)
-        world.book.remove(event)
-        world.book.put_back(event)
+        assert world.buffer.token(event) is None
+        world.buffer.sent(event)
+        world.buffer.remove(event)
+        world.buffer.put_back(event)
     assert world.take_all() == []
 
 
 async def test_an_event_refused_after_its_part_was_lost_and_led_again_is_not_overtaken() -> None:
     """The refusal belongs to the former lead. The event is still in the outbox, and the read under way returns it."""
     world = World()
-    writer = Writer(cast("Any", None), cast("Any", None), world.book, relay=1, on_stored=lambda: None)
+    writer = Writer(cast("Any", None), cast("Any", None), world.buffer, relay=1, on_stored=lambda: None)
     writing = asyncio.ensure_future(writer.run())
     world.rows = {1: "k"}
     world.look()
@@ -231,21 +231,21 @@ def test_a_key_parked_while_it_is_asked_which_are_held_stays_held() -> None:
     world.rows = {1: "a", 2: "a"}
     world.look()
     [bad] = world.take_all()
-    before = world.book.held()
+    before = world.buffer.held()
     del world.rows[1]
-    world.book.parked(bad)
-    assert world.book.released([], before) == 0
+    world.buffer.parked(bad)
+    assert world.buffer.released([], before) == 0
     world.look()
     assert world.take_all() == []
-    assert world.book.released([], world.book.held()) == 1
+    assert world.buffer.released([], world.buffer.held()) == 1
 
 
 def test_what_is_said_of_a_former_lead_frees_no_key() -> None:
     world = World()
-    before = world.book.held()
+    before = world.buffer.held()
     world.lead_again(held=["a"])
     world.rows = {2: "a"}
-    assert world.book.released([], before) == 0
+    assert world.buffer.released([], before) == 0
     world.look()
     assert world.take_all() == []
 
@@ -281,12 +281,12 @@ def test_whatever_happens_order_per_key_holds_and_everything_goes_out() -> None:
                     flying += world.take_all()
             elif what < 0.5 and world.seen is None:
                 world.now += rng.uniform(0, 3)
-                world.book.due()
+                world.buffer.due()
             elif what < 0.52 and world.seen is None:
                 world.part.pos = -1
             elif what < 0.56 and parked and world.seen is None:  # what is freed is asked for between two looks
                 world.commit(*parked.popitem())
-                world.book.released([(0, other) for other in parked.values() if other is not None])
+                world.buffer.released([(0, other) for other in parked.values() if other is not None])
             elif flying:
                 event = flying.pop(rng.randrange(len(flying)))
                 assert all(event.key is None or other.key != event.key for other in flying), (seed, event)
@@ -298,18 +298,18 @@ def test_whatever_happens_order_per_key_holds_and_everything_goes_out() -> None:
                         published_of[event.key] = event.id
                     world.publish(event)
                 elif fate < 0.8:
-                    world.book.put_back(event)
+                    world.buffer.put_back(event)
                 elif fate < 0.95:
                     wait = rng.uniform(0, 5)
                     world.wait_until[event.id] = world.now + wait
-                    world.book.refused(event, wait)
+                    world.buffer.refused(event, wait)
                 else:
                     parked[event.id] = event.key
                     del world.rows[event.id]
-                    world.book.parked(event)
+                    world.buffer.parked(event)
                 flying += world.take_all()
         else:
             raise AssertionError((seed, world.rows, parked, world.part))
         assert len(sent) == len(set(sent)) == 200, seed
-        assert world.book.in_hand == 0
+        assert world.buffer.in_hand == 0
         assert (world.part.lines, world.part.skipped) == ({}, {}), seed

@@ -28,9 +28,9 @@ from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import Outcome
 from supervisor.model.payload import check_name
 from supervisor.testing import own_loop
+from supervisor.testing.job_services import OnConnection, on_connection
 from supervisor.testing.perform import Performance
 from supervisor.testing.ran import Ran
-from supervisor.testing.surroundings import OnConnection, on_connection
 from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.worker import ClaimedJob
-    from supervisor.worker.services import Offers
+    from supervisor.worker.job_services import Offers
 
 _ABORTED: Final = Outcome(
     "failed",
