@@ -38,15 +38,15 @@ class Deaths:
     def _kill_a_worker(self) -> None:
         held, ids = self._hold_a_batch()
         slow = ids[0]
-        slot = int(held.name.rpartition("/")[2])
+        number = int(held.name.rpartition("/")[2])
         began = time.monotonic()
-        pid = self._service.kill_worker(slot)
-        self._screen.note(f"killed worker {slot} (pid {pid}) with {len(held.unstarted)} jobs unstarted")
+        pid = self._service.kill_worker(number)
+        self._screen.note(f"killed worker {number} (pid {pid}) with {len(held.unstarted)} jobs unstarted")
         self._setup.until(
             lambda: not self._db.held_by(held.session, held.unstarted), "the dead worker's jobs are queued again"
         )
         back_s = time.monotonic() - began
-        replaced_s = self._setup.until(lambda: self._service.ready_after_s(slot, began), "a new worker is ready")
+        replaced_s = self._setup.until(lambda: self._service.ready_after_s(number, began), "a new worker is ready")
         self._setup.ended(ids, "the dead worker's jobs are done")
         report = self._report
         ended = {job.id: job for job in self._db.outcomes(ids)}

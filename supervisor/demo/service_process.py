@@ -61,9 +61,9 @@ class LabService:
         """The parent's exit code; None while it runs."""
         return self._process.poll()
 
-    def kill_worker(self, slot: int) -> int:
-        """Kill the worker of *slot* with SIGKILL, and return its pid."""
-        pid = self._workers[slot]
+    def kill_worker(self, number: int) -> int:
+        """Kill the worker *number* with SIGKILL, and return its pid."""
+        pid = self._workers[number]
         os.kill(pid, signal.SIGKILL)
         return pid
 
@@ -88,13 +88,13 @@ class LabService:
         """Whether all workers are ready."""
         return self._ready.is_set()
 
-    def worker(self, slot: int) -> int | None:
-        """The pid of the slot's latest ready worker."""
-        return self._workers.get(slot)
+    def worker(self, number: int) -> int | None:
+        """The pid of the latest ready worker with this number."""
+        return self._workers.get(number)
 
-    def ready_after_s(self, slot: int, since: float) -> float | None:
-        """Seconds from *since* (monotonic) until a worker of *slot* was ready. None if none was."""
-        return next((at - since for at in self._started.get(slot, []) if at > since), None)
+    def ready_after_s(self, number: int, since: float) -> float | None:
+        """Seconds from *since* (monotonic) until a worker with this number was ready. None if none was."""
+        return next((at - since for at in self._started.get(number, []) if at > since), None)
 
     def last_words(self) -> str:
         """The last warnings and errors of the log, for the text of an error."""
@@ -123,8 +123,8 @@ class LabService:
             if not isinstance(event, dict):
                 continue
             if event.get("event") == "worker.ready":
-                slot = int(event["slot"])
-                self._workers[slot] = int(event["pid"])
-                self._started.setdefault(slot, []).append(time.monotonic())
+                number = int(event["slot"])
+                self._workers[number] = int(event["pid"])
+                self._started.setdefault(number, []).append(time.monotonic())
             elif event.get("event") == "supervisor.ready":
                 self._ready.set()

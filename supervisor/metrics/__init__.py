@@ -1,6 +1,6 @@
 """The metrics of all processes of a service, and the page that Prometheus reads.
 
-    process_files.py     the memory-mapped files to which each process writes its values, named after its slot
+    process_files.py     the memory-mapped files to which each process writes its values, named after its writer
     labels.py    the values that a label may have
     counters.py  the metrics that processes count; each is a field of one object
     accumulators.py     adds up the values of many runs and writes them together

@@ -1,4 +1,4 @@
-"""Makes the page that Prometheus reads: it adds up the files of all slots, and appends the parent's gauges.
+"""Makes the page that Prometheus reads: it adds up the files of all writers, and appends the parent's gauges.
 
 Always true: making the page sends no query and asks no other process. A file that a dying process left incomplete is
 skipped. So are files named after a pid: they come from programs that a handler started, which inherit the environment.
@@ -90,7 +90,7 @@ def _readable(name: str) -> bool:
 def render(
     directory: str | os.PathLike[str], facts: Iterable[Collector] = (), *, only: Container[str] | None = None
 ) -> bytes:
-    """The page in Prometheus' text format: the sums of all slots, *facts*, and the process metrics of the caller.
+    """The page in Prometheus' text format: the sums of all writers, *facts*, and the process metrics of the caller.
 
     Args:
         only: The names of the metrics to take from the files, without `_total`. None takes all.
@@ -103,15 +103,17 @@ def render(
     return generate_latest(registry)
 
 
-def totals(directory: str | os.PathLike[str], name: str, *labels: str, slot: str = "*") -> dict[tuple[str, ...], float]:
-    """The sum of *name* over all slots, or of one *slot*, for each combination of *labels*.
+def totals(
+    directory: str | os.PathLike[str], name: str, *labels: str, writer: str = "*"
+) -> dict[tuple[str, ...], float]:
+    """The sum of *name* over all writers, or of one *writer*, for each combination of *labels*.
 
     *name* is a counter, or the `_sum` or `_bucket` of a histogram. A bucket does not include the lower ones.
     """
     metric, _, part = name.rpartition("_")
     start = json.dumps([metric, name]).removesuffix("]")
     by_key: dict[str, float] = {}
-    for file in _files(directory, f"{'counter' if part == 'total' else 'histogram'}_{slot}.db"):
+    for file in _files(directory, f"{'counter' if part == 'total' else 'histogram'}_{writer}.db"):
         for key, value in _entries(file):
             if key.startswith(start):
                 by_key[key] = by_key.get(key, 0.0) + value

@@ -1,12 +1,12 @@
 """The files to which each process writes its metrics.
 
 Each process writes to its own memory-mapped files. The parent adds them up for
-the page, so no process has to ask another. The files are named after the *slot*
-(`parent`, `forkserver`, `w0`, `w1`, ...), not after the pid. So a new worker in
-a slot continues the counters of the previous one.
+the page, so no process has to ask another. The files are named after their *writer*
+(`parent`, `forkserver`, `w0`, `w1`, ...), not after the pid. So a new worker
+continues the counters of the worker that it replaces.
 
     make_directory   the parent calls it at its start: creates a fresh directory
-    setup(dir, slot) each process calls it before its first value, and again after a fork
+    setup            each process calls it before its first value, and again after a fork
     clear_gauges     the parent calls it when a worker has died: removes the worker's current state
 
 Metrics that users create in their handlers work in the same way. The fork server
@@ -14,7 +14,7 @@ imports the handlers after its `setup`. When a worker calls its own `setup`, the
 metrics move to the worker's files. Values from processes that a handler forks are
 dropped: two processes that write to one file would make counters fall.
 
-Always true: a slot has at most four files, and a few for each gauge mode. A counter
+Always true: a writer has at most four files, and a few for each gauge mode. A counter
 on the page never falls while the service runs.
 
 Elsewhere: adding the files up (page.py).
@@ -40,13 +40,14 @@ PARENT: Final = "parent"
 FORK_SERVER: Final = "forkserver"
 
 _ENV: Final = "PROMETHEUS_MULTIPROC_DIR"
-_SLOT_NAME = re.compile(r"[a-z][a-z0-9]*")
+_WRITER_NAME = re.compile(r"[a-z][a-z0-9]*")
 # Gauges of these modes show the state of a running process. Those of the other modes keep their value when it ends.
 _OF_THE_LIVING = ("all", "liveall", "livemin", "livemax", "livesum", "livemostrecent")
 
 
-class _Slot(str):
-    """The name of a slot. It equals only itself, so that prometheus_client opens its files again after each `setup`."""
+class _Writer(str):
+    """The name of a writer. It equals only itself, so that prometheus_client opens its files again after each
+    `setup`."""
 
     __slots__ = ()
     __hash__ = str.__hash__
@@ -58,7 +59,7 @@ class _Slot(str):
         return self is not other
 
 
-_slot: _Slot | None = None
+_writer: _Writer | None = None
 _value_class: Any = None
 _lock_fds: dict[str, int] = {}
 
@@ -112,21 +113,21 @@ def setup_fork_server() -> None:
         setup(directory, FORK_SERVER)
 
 
-def setup(directory: str | os.PathLike[str], slot: str) -> None:
-    """Write all metrics of this process to the files of *slot* in *directory*, including metrics created later.
+def setup(directory: str | os.PathLike[str], writer: str) -> None:
+    """Write all metrics of this process to the files of *writer* in *directory*, including metrics created later.
 
-    Only one running process may use a slot. Counters continue from the previous process of the slot; gauges of its
+    Only one running process may use this name. Counters continue from the previous process with it; gauges of its
     state start again.
     """
-    global _slot, _value_class
-    if not _SLOT_NAME.fullmatch(slot):
-        raise ValueError(f"slot {slot!r}: a name is lower case letters and digits")
+    global _writer, _value_class
+    if not _WRITER_NAME.fullmatch(writer):
+        raise ValueError(f"writer {writer!r}: a name is lower case letters and digits")
     os.environ[_ENV] = os.fspath(directory)
     values.MmapedDict = MmapedDict  # type: ignore[attr-defined]
-    clear_gauges(directory, slot)
-    _slot = _Slot(slot)
+    clear_gauges(directory, writer)
+    _writer = _Writer(writer)
     if _value_class is None:
-        _value_class = values.MultiProcessValue(lambda: _slot)  # type: ignore[no-untyped-call]
+        _value_class = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
         values.ValueClass = _value_class
         os.register_at_fork(after_in_child=_drop_values)
 
@@ -148,19 +149,19 @@ class _Nowhere:
 
 def _drop_values() -> None:
     """Drop the values of a forked process until it calls `setup`. A worker does so at once, a handler's child never."""
-    global _slot
+    global _writer
     values.MmapedDict = _Nowhere  # type: ignore[attr-defined,assignment]
-    _slot = _Slot(_slot or FORK_SERVER)
+    _writer = _Writer(_writer or FORK_SERVER)
 
 
-def clear_gauges(directory: str | os.PathLike[str], slot: str) -> None:
-    """Remove the gauges that show the state of a dead process of *slot*. Its counters stay."""
+def clear_gauges(directory: str | os.PathLike[str], writer: str) -> None:
+    """Remove the gauges that show the state of a dead process of *writer*. Its counters stay."""
     for mode in _OF_THE_LIVING:
         with contextlib.suppress(FileNotFoundError):
-            os.remove(os.path.join(directory, f"gauge_{mode}_{slot}.db"))
+            os.remove(os.path.join(directory, f"gauge_{mode}_{writer}.db"))
 
 
-def forget(directory: str | os.PathLike[str], slot: str) -> None:
-    """Remove all values of *slot*, after a process that has ended and whose values must not count."""
-    for file in Path(directory).glob(f"*_{slot}.db"):
+def forget(directory: str | os.PathLike[str], writer: str) -> None:
+    """Remove all values of *writer*, after a process that has ended and whose values must not count."""
+    for file in Path(directory).glob(f"*_{writer}.db"):
         file.unlink(missing_ok=True)

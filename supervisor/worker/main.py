@@ -99,7 +99,7 @@ logger = get_logger("worker")
 class WorkerConfig:
     """What the parent passes to a new worker."""
 
-    slot: int
+    number: int
     name: str
     parent: int
     settings: Settings
@@ -118,9 +118,9 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
             signal.signal(number, lambda *_: None)
         log.configure(settings.log_format, settings.log_level)
-        log.bind_process(worker=f"{config.name}/{config.slot}", slot=config.slot)
+        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number)
         log.adopt_uncaught_errors()
-        metrics.setup(config.metrics_dir, f"w{config.slot}")
+        metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=_rss(), state=WorkerState.STARTING)
         hold_on(settings.run_dir, config.parent)
@@ -136,7 +136,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
         else:
             code = _run_loop(config, sock, board, registry())
     except BaseException:
-        logger.error("worker.failed", slot=config.slot, traceback=traceback.format_exc())
+        logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
         board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
         code = exit_codes.SOFTWARE
     finally:
@@ -191,12 +191,12 @@ class Worker:
     async def main(self) -> int:
         """Run until the worker has to exit; returns the exit code."""
         config, settings = self._config, self._settings
-        self._traces = tracing.start(settings, f"{config.name}/{config.slot}")
+        self._traces = tracing.start(settings, f"{config.name}/{config.number}")
         metrics.register_labels("kind", self._handlers)
         metrics.register_labels("queue", [q.name for q in settings.queues if q.name != "*"])
         metrics.register_labels("queue", sorted({h.queue for h in self._handlers.values()}))
         counts = self._counts = RunMetrics(metrics.metrics(), self._board)
-        if config.slot == 0:
+        if config.number == 0:
             counts.show_zeros((handler.queue, kind) for kind, handler in self._handlers.items())
         link = self._new_link(_LINK_NAME)
         pools = HandlerPools(
@@ -212,7 +212,7 @@ class Worker:
             link,
             settings.schema_,
             parent=config.parent,
-            name=f"{config.name}/{config.slot}",
+            name=f"{config.name}/{config.number}",
             lease_s=settings.lease_s,
             board=self._board,
         )
@@ -236,7 +236,7 @@ class Worker:
         self._logs = LogStore(
             self._new_link("pg-supervisor logs"),
             settings.schema_,
-            worker=f"{config.name}/{config.slot}",
+            worker=f"{config.name}/{config.number}",
             keep_s=settings.keep_log_days * 86400.0,
         )
         log.copy_to(self._logs.keep if settings.keep_log_days else None)
@@ -350,7 +350,7 @@ class Worker:
         """Drain, because a handler has damaged this process; the parent starts another worker."""
         if not self._draining.is_set():
             logger.error(
-                "worker.spent", slot=self._config.slot, reason=reason, did="draining; another worker takes over"
+                "worker.spent", slot=self._config.number, reason=reason, did="draining; another worker takes over"
             )
             self._drain(self._default_deadline(), "spent")
 
@@ -362,9 +362,9 @@ class Worker:
                 await self._session.open()
                 return True
             except DatabaseUnavailable as error:
-                repeats.tell(logger.debug, "database.unreachable", reason=error.reason, slot=self._config.slot)
+                repeats.tell(logger.debug, "database.unreachable", reason=error.reason, slot=self._config.number)
             except Exception as error:
-                repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.slot)
+                repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.number)
             try:
                 async with asyncio.timeout(pause * (0.5 + random.random())):
                     await self._draining.wait()
@@ -455,7 +455,7 @@ class Worker:
             keep_alive(self._new_link("pg-supervisor orphan"), self._session, self._settings)
         )
         logger.error(
-            "parent.lost", slot=self._config.slot, did="released the waiting jobs; exits when the running ones end"
+            "parent.lost", slot=self._config.number, did="released the waiting jobs; exits when the running ones end"
         )
         self._drain(self._default_deadline(), "parent_lost")
 
@@ -466,7 +466,7 @@ class Worker:
         if not self._draining.is_set():
             logger.info(
                 "worker.draining",
-                slot=self._config.slot,
+                slot=self._config.number,
                 reason=reason,
                 running=len(self._executor.running),
                 unstarted=self._executor.waiting,
@@ -487,7 +487,7 @@ class Worker:
         if not claim_loop.cancelled() and (error := claim_loop.exception()) is not None:
             try:
                 self._board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
-                logger.error("worker.failed", slot=self._config.slot, error=repr(error), exc_info=error)
+                logger.error("worker.failed", slot=self._config.number, error=repr(error), exc_info=error)
                 log.flush(1.0)
             finally:  # even if there is no memory for the log line
                 os._exit(exit_codes.SOFTWARE)
@@ -513,7 +513,7 @@ class Worker:
         except (TimeoutError, DatabaseUnavailable) as error:
             logger.warning(
                 "drain.unstored",
-                slot=self._config.slot,
+                slot=self._config.number,
                 results=self._claim_loop.unstored,
                 reason=first_line(error) or "the deadline passed",
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
@@ -531,7 +531,7 @@ class Worker:
             # workers could run these jobs at once, while no parent makes sure that this process is gone.
             logger.warning(
                 "drain.cut",
-                slot=self._config.slot,
+                slot=self._config.number,
                 job_ids=sorted({job_id for job_id, _ in self._executor.running})[:20],
                 did="interrupted them; they are queued again when their lease has passed"
                 if self._orphaned

@@ -28,12 +28,12 @@ START = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {FILL!r}
 class Worker:
     """What the watch asks of a worker, around a process that takes *size_mb* itself, or by a program it starts."""
 
-    def __init__(self, slot: int, size_mb: int, program: str = FILL) -> None:
+    def __init__(self, number: int, size_mb: int, program: str = FILL) -> None:
         command = [sys.executable, "-c", program, str(size_mb)]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE)
         assert self.process.stdout is not None
         assert self.process.stdout.readline() == b"full\n"
-        self.slot = slot
+        self.number = number
         self.pid = self.process.pid
         self.state = ProcessState.READY
         self.birth_rss = 10 * MIB

@@ -56,8 +56,8 @@ COUNT = """
 import os, sys
 from supervisor import metrics
 from supervisor.metrics.counters import WAIT_SECONDS
-directory, slot, times, end = sys.argv[1:5]
-metrics.setup(directory, slot)
+directory, writer, times, end = sys.argv[1:5]
+metrics.setup(directory, writer)
 m = metrics.metrics()
 metrics.register_labels("kind", ["mail"]); metrics.register_labels("queue", ["default"])
 jobs = metrics.BatchedCounter(m.jobs, "queue", "kind", "outcome")
@@ -76,9 +76,9 @@ if end == "kill":
 DONE = 'supervisor_jobs_total{"kind": "mail", "outcome": "done", "queue": "default"}'
 
 
-def count(directory: Path, slot: str, times: int, *, kill: bool = False) -> None:
+def count(directory: Path, writer: str, times: int, *, kill: bool = False) -> None:
     done = warm.run(
-        [sys.executable, "-c", COUNT, str(directory), slot, str(times), "kill" if kill else "exit"],
+        [sys.executable, "-c", COUNT, str(directory), writer, str(times), "kill" if kill else "exit"],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         timeout=60,
     )
@@ -98,7 +98,7 @@ def test_a_slot_goes_on_counting_where_a_killed_worker_stopped(directory: Path) 
     assert seen['supervisor_job_wait_seconds_bucket{"kind": "mail", "le": "0.25", ' + of] == 12
     assert abs(seen['supervisor_job_wait_seconds_sum{"kind": "mail", ' + of] - 12 * 0.2) < 1e-9
     assert metrics.totals(directory, "supervisor_jobs_total", "queue", "outcome") == {("default", "done"): 12}
-    assert metrics.totals(directory, "supervisor_jobs_total", slot="w1") == {(): 5}
+    assert metrics.totals(directory, "supervisor_jobs_total", writer="w1") == {(): 5}
 
 
 def test_what_a_dead_worker_was_doing_is_over_when_its_slot_is_taken_or_cleared(directory: Path) -> None:
@@ -121,14 +121,14 @@ metrics.setup(directory, metrics.FORK_SERVER)
 import prometheus_client as p           # as a handlers module would, at import
 BUILD = p.Gauge("shop_build", "Set at import", multiprocess_mode="max"); BUILD.set(1)
 MAILS = p.Counter("shop_mails", "Counted in handlers", ["lang"])
-ACTIVE = p.Gauge("shop_active", "In progress")  # mode "all": labelled with the slot
+ACTIVE = p.Gauge("shop_active", "In progress")  # mode "all": labelled with the writer
 real = 0
 for round in range(60):
-    slot = f"w{round % 3}"
+    writer = f"w{round % 3}"
     read, write = os.pipe()
     pid = os.fork()
     if pid == 0:
-        metrics.setup(directory, slot)
+        metrics.setup(directory, writer)
         m = metrics.metrics()
         ACTIVE.inc()
         for n in range(1000):
@@ -152,7 +152,7 @@ for round in range(60):
 
 
 def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Path) -> None:
-    """Handlers create metrics in the fork server; every fork of it then counts under its slot."""
+    """Handlers create metrics in the fork server; every fork of it then counts under its writer."""
     fleet = subprocess.Popen(
         [sys.executable, "-c", FLEET, str(directory)],
         stdout=subprocess.PIPE,
@@ -179,7 +179,7 @@ def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Pat
     assert 0 <= seen['shop_mails_total{"lang": "en"}'] - seen["supervisor_claims_total"] <= 30
     assert seen["shop_build"] == 1
     assert {name for name in seen if name.startswith("shop_active")} == {
-        f'shop_active{{"pid": "{slot}"}}' for slot in ("forkserver", "w0", "w1", "w2")
+        f'shop_active{{"pid": "{writer}"}}' for writer in ("forkserver", "w0", "w1", "w2")
     }
     assert max(value for name, value in seen.items() if name.startswith("shop_active")) == 1
     files = [path.name for path in directory.iterdir()]
@@ -187,7 +187,7 @@ def test_users_metrics_of_preloaded_handlers_survive_sixty_deaths(directory: Pat
     assert len(files) <= 4 * 6
 
 
-def test_numbers_of_processes_that_handlers_fork_do_not_disturb_the_slot(directory: Path) -> None:
+def test_numbers_of_processes_that_handlers_fork_do_not_disturb_the_writer(directory: Path) -> None:
     """With two writers of one file, counters could fall."""
     python(
         """
@@ -281,8 +281,8 @@ print(len(metrics.render(sys.argv[1])))
 
 
 def test_a_page_of_many_slots_is_made_quickly(directory: Path) -> None:
-    for slot in range(8):
-        count(directory, f"w{slot}", 50)
+    for writer in range(8):
+        count(directory, f"w{writer}", 50)
     metrics.render(directory)
     began = time.perf_counter()
     metrics.render(directory)
@@ -312,12 +312,12 @@ def test_each_service_begins_with_a_fresh_directory_and_removes_what_dead_ones_l
 def test_slot_names_cannot_confuse_the_files(tmp_path: Path) -> None:
     before = values.ValueClass
     for bad in ("", "W0", "a_b", "../x", "0"):
-        with pytest.raises(ValueError, match="slot"):
+        with pytest.raises(ValueError, match="writer"):
             metrics.setup(tmp_path, bad)
     assert values.ValueClass is before
 
 
-def test_real_fork_server_hands_users_metrics_to_the_slot(directory: Path) -> None:
+def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> None:
     """As the service does it: the parent's setup names the directory, the preload takes it from there."""
     (directory / "numbers").mkdir()
     (directory / "shop_preload.py").write_text(
@@ -325,8 +325,8 @@ def test_real_fork_server_hands_users_metrics_to_the_slot(directory: Path) -> No
         "metrics.setup_fork_server()\n"
         "import prometheus_client\n"
         "MAILS = prometheus_client.Counter('shop_mails', 'x')\n"
-        "def work(directory, slot):\n"
-        "    metrics.setup(directory, slot)\n"
+        "def work(directory, writer):\n"
+        "    metrics.setup(directory, writer)\n"
         "    MAILS.inc(3)\n"
     )
     (directory / "shop_main.py").write_text(
@@ -338,12 +338,12 @@ def test_real_fork_server_hands_users_metrics_to_the_slot(directory: Path) -> No
         "    metrics.setup(numbers, metrics.PARENT)\n"
         "    context = mp.get_context('forkserver')\n"
         "    context.set_forkserver_preload(['shop_preload'])\n"
-        "    for slot in ('w0', 'w1', 'w0'):\n"
-        "        child = context.Process(target=shop_work.work, args=(numbers, slot))\n"
+        "    for writer in ('w0', 'w1', 'w0'):\n"
+        "        child = context.Process(target=shop_work.work, args=(numbers, writer))\n"
         "        child.start(); child.join(); assert child.exitcode == 0\n"
     )
     (directory / "shop_work.py").write_text(
-        "def work(directory, slot):\n    import shop_preload\n    shop_preload.work(directory, slot)\n"
+        "def work(directory, writer):\n    import shop_preload\n    shop_preload.work(directory, writer)\n"
     )
     done = subprocess.run(
         [sys.executable, str(directory / "shop_main.py"), str(directory)],

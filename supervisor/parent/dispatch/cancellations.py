@@ -128,7 +128,7 @@ class Cancellations:
             "job.killed",
             job_id=job_id,
             kind=entry.kind,
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             ran_s=round(time.monotonic() - entry.started_ns / 1e9, 1),
             reason="it was cancelled by force and had not stopped in time",

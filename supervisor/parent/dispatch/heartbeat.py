@@ -100,7 +100,7 @@ class Heartbeat:
         wants = settings.wake and not self._throttle.paused and time.monotonic() - self._idle_at < recent_s
         turned_on = wants and not self._wanted
         workers = [
-            {"slot": worker.slot, "pid": worker.pid, "state": worker.state, "running": worker.load}
+            {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load}
             for worker in self._fleet.living()
         ]
         slots_set = await self._link.call(

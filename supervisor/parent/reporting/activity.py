@@ -72,7 +72,7 @@ class Activity:
         started = [entry for entry in worker.board.started() if not entry.torn]
         started.sort(key=lambda entry: entry.started_ns)
         return {
-            "slot": worker.slot,
+            "slot": worker.number,
             "pid": worker.pid,
             "state": str(worker.state),
             "running": len(started),

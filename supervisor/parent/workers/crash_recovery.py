@@ -7,7 +7,7 @@
                             counted:    runs that are stored and that the worker has not counted itself
                             announced:  when jobs are due again, suspects, a line in the log
 
-Always true: a recovery delays nothing else. The dead worker's slot is filled in the meantime. Its scoreboard stays
+Always true: a recovery delays nothing else. The dead worker is replaced in the meantime. Its scoreboard stays
 until the recovery has ended.
 
 Elsewhere: the rules (crash_policy.py); how a death is noticed, and its cause (fleet.py).
@@ -74,9 +74,9 @@ class CrashRecovery:
         self._done.set()
         self._repeats = LogThrottle()
 
-    def counted_by(self, slot: int) -> float:
-        """Return how many runs the workers of this slot have counted in its metrics files."""
-        return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", slot=f"w{slot}").values())
+    def counted_by(self, number: int) -> float:
+        """Return how many runs the workers with this number have counted in their metrics files."""
+        return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", writer=f"w{number}").values())
 
     @property
     def under_way(self) -> bool:
@@ -97,12 +97,13 @@ class CrashRecovery:
         self._under_way += 1
         self._done.clear()
         started = time.monotonic()
-        # Read this first: the next worker of this slot counts in the same files, perhaps before the database answers.
-        begun = round(self.counted_by(worker.slot) - worker.counted_before - board.counted)
+        # Read this first: the next worker with this number counts in the same files, perhaps before the database
+        # answers.
+        begun = round(self.counted_by(worker.number) - worker.counted_before - board.counted)
         settings = self._settings
         settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
-            moved, live, finished = await self._store(worker.slot, board, settlements)
+            moved, live, finished = await self._store(worker.number, board, settlements)
             moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
             settlements = [
                 replace(one, outcome=Outcome.done()) if (one.id, one.token) in finished else one for one in settlements
@@ -114,7 +115,7 @@ class CrashRecovery:
             if settlements:
                 log.warning(
                     "worker.recovered",
-                    slot=worker.slot,
+                    slot=worker.number,
                     pid=worker.pid,
                     jobs=len(settlements),
                     job_ids=[verdict.id for verdict in settlements[:NAMED]],
@@ -130,7 +131,7 @@ class CrashRecovery:
             worker.close()
 
     async def _store(
-        self, slot: int, board: ScoreboardSnapshot, settlements: list[Settlement]
+        self, number: int, board: ScoreboardSnapshot, settlements: list[Settlement]
     ) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
         """Store the settlements and close the worker's sessions.
 
@@ -172,7 +173,7 @@ class CrashRecovery:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._repeats.tell(log.warning, "recovery.delayed", slot=slot, reason=first_line(error))
+                self._repeats.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
                 await asyncio.sleep(pause * random.uniform(0.5, 1.5))
                 pause = min(longest, pause * 2)
 

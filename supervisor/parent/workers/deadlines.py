@@ -69,7 +69,7 @@ class Deadlines:
                 "job.killed",
                 job_id=entry.job_id,
                 kind=entry.kind,
-                slot=worker.slot,
+                slot=worker.number,
                 pid=worker.pid,
                 ran_s=round(time.monotonic() - entry.started_ns / 1e9, 1),
                 reason="it still ran after its timeout and kill_after had passed",
@@ -85,7 +85,7 @@ class Deadlines:
         if stale < BLOCKED_AFTER_S:
             if worker.blocked_since is not None:
                 log.info(
-                    "worker.unblocked", slot=worker.slot, after_s=round(time.monotonic() - worker.blocked_since, 1)
+                    "worker.unblocked", slot=worker.number, after_s=round(time.monotonic() - worker.blocked_since, 1)
                 )
                 worker.blocked_since = None
             return
@@ -96,7 +96,7 @@ class Deadlines:
             metrics().errors.labels("loop_blocked").inc()
             log.warning(
                 "worker.blocked",
-                slot=worker.slot,
+                slot=worker.number,
                 pid=worker.pid,
                 for_s=round(stale, 1),
                 **running,
@@ -109,7 +109,7 @@ class Deadlines:
         claimed, started, newest = glance.claimed, len(glance.started), glance.newest_ns
         now = to_ns(time.monotonic())
         if worker.starved_ns and (started < self._slots.count or newest != worker.starved_ns):
-            log.info("worker.fed", slot=worker.slot, after_s=round((now - worker.starved_ns) / 1e9, 1))
+            log.info("worker.fed", slot=worker.number, after_s=round((now - worker.starved_ns) / 1e9, 1))
             worker.starved_ns = 0
         if started < self._slots.count:
             return
@@ -122,7 +122,7 @@ class Deadlines:
         metrics().errors.labels("starved").inc()
         log.warning(
             "worker.starved",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             for_s=round((now - newest) / 1e9, 1),
             **running,

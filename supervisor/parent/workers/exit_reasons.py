@@ -33,7 +33,7 @@ def death_word(code: int | None) -> str:
     return f"exit {code}" if code in _CODES else "exit"
 
 
-def say_death(slot: int, pid: int, code: int | None, *, oom: bool, ahead: bool = False) -> str:
+def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool = False) -> str:
     """Return one line that says which worker ended, by which signal or exit code, and whether memory was the reason.
 
     Args:
@@ -52,7 +52,7 @@ def say_death(slot: int, pid: int, code: int | None, *, oom: bool, ahead: bool =
             how += "; the kernel reports an out-of-memory kill in this control group"
     else:
         how = _CODES.get(code, f"exited with code {code}")
-    return f"worker {slot} (pid {pid}): {how}"
+    return f"worker {number} (pid {pid}): {how}"
 
 
 def oom_kills() -> int:

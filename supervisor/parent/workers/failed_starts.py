@@ -2,11 +2,11 @@
 
     first failed start      the next worker starts at once
     each further one        one start at a time for the whole service, after a pause that doubles up to a limit
-    a worker is ready       all slots are filled at once, and the count starts again at 0
+    a worker is ready       all missing workers start at once, and the count starts again at 0
     no worker ever was      the service ends after a few more failures than it has workers
 
 Always true: a cause that ends a worker at its start (a library, a limit, the machine) ends every worker. So the pause
-is for the whole service and not for one slot.
+is for the whole service and not for one worker.
 
 Elsewhere: deaths of workers that have been ready (restarts.py).
 """
@@ -42,7 +42,7 @@ class FailedStarts:
         self._lived.set()
 
     def died(self) -> float:
-        """Note that a worker ended before it was ready. Returns the seconds until its slot may be filled again."""
+        """Note that a worker ended before it was ready. Returns the seconds until the next one may start."""
         self.deaths += 1
         self._lived.clear()
         if self.deaths < 2:

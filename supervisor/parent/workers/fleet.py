@@ -1,13 +1,13 @@
-"""The workers of one parent. Each has a slot, which is filled again when its worker is gone.
+"""The workers of one parent. Each has a number. When a worker is gone, a new one gets its number.
 
-    slot --spawn--> starting --> ready --> ... --> exited
+    spawn --------> starting --> ready --> ... --> exited
                                                      |-- put its jobs back  (crash_recovery.py)
                                                      '-- restart            (by the rules in worker_states.py)
 
-Here a slot is the numbered position of a worker in the service, not room for a job in a worker.
+Log lines and stored reports call this number `slot`. That name is public, so it stays.
 
-Always true: a slot has at most one living worker. A death never waits for the database: the next worker is forked at
-once, while the recovery is retried until the database has answered.
+Always true: at most one living worker has each number. A death never waits for the database: the next worker is forked
+at once, while the recovery is retried until the database has answered.
 
 A worker that crashes is started again at once, within a budget. Beyond it the delay doubles, but the restarts never
 stop. After failed starts the pauses grow as well, and a service that never had a ready worker ends.
@@ -60,7 +60,7 @@ class Fleet:
     """All workers of one parent.
 
     Args:
-        config: Returns what the worker of a slot is started with.
+        config: Returns what the worker with a number is started with.
         link: The connection that recoveries use.
     """
 
@@ -159,43 +159,43 @@ class Fleet:
     # ---- starting
 
     def start(self) -> None:
-        """Fill every slot."""
-        for slot in range(self._settings.processes):
-            self._later(self._spawn(slot, 0.0))
+        """Start all workers."""
+        for number in range(self._settings.processes):
+            self._later(self._spawn(number, 0.0))
 
-    async def _spawn(self, slot: int, delay_s: float, *, at_birth: bool = False) -> None:
+    async def _spawn(self, number: int, delay_s: float, *, at_birth: bool = False) -> None:
         await (self._births.wait(delay_s) if at_birth else asyncio.sleep(delay_s))
         self._spawning += 1
         try:
-            await self._fill(slot)
+            await self._start_worker(number)
         finally:
             self._spawning -= 1
             self._left.set()
 
-    async def _fill(self, slot: int) -> None:
+    async def _start_worker(self, number: int) -> None:
         while not self._stopping:
-            counted = self._recovery.counted_by(slot)
+            counted = self._recovery.counted_by(number)
             self._forking_since = self._forking_since or time.monotonic()
             try:
-                spawned = await self._fork_server.spawn(self._config(slot), self._entries)
+                spawned = await self._fork_server.spawn(self._config(number), self._entries)
             except SpawnFailed as error:
                 self._forking_since = None
-                await self._spawn_failed(slot, error)
+                await self._spawn_failed(number, error)
                 continue
             self._forking_since = None
-            worker = WorkerProcess(slot, spawned, on_message=self._received, on_exit=self._exited)
+            worker = WorkerProcess(number, spawned, on_message=self._received, on_exit=self._exited)
             worker.counted_before = counted
-            self._workers[slot] = worker
+            self._workers[number] = worker
             self._recycling.born(worker)
-            log.info("worker.started", slot=slot, pid=worker.pid)
+            log.info("worker.started", slot=number, pid=worker.pid)
             self._drain_if_stopping(worker)
             return
 
-    async def _spawn_failed(self, slot: int, error: SpawnFailed) -> None:
+    async def _spawn_failed(self, number: int, error: SpawnFailed) -> None:
         if not self._stopping:  # else the fleet has ended the fork server itself
             delay_s = max(_SPAWN_RETRY_S, self._births.died())
             self._repeats.tell(
-                log.error, "worker.spawn_failed", slot=slot, reason=str(error), again_in_s=round(delay_s, 2)
+                log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
             )
             if not self._gave_up(str(error)):
                 await self._births.wait(delay_s)
@@ -228,7 +228,7 @@ class Fleet:
                 register_labels("queue", message.queues)
                 log.info(
                     "worker.ready",
-                    slot=worker.slot,
+                    slot=worker.number,
                     pid=worker.pid,
                     kinds=len(message.kinds),
                     birth_mb=round(message.rss / 2**20),
@@ -244,7 +244,7 @@ class Fleet:
             case Drained():
                 log.info(
                     "worker.drained",
-                    slot=worker.slot,
+                    slot=worker.number,
                     finished=message.finished,
                     released=message.released,
                     interrupted=message.interrupted,
@@ -278,10 +278,10 @@ class Fleet:
             caused = None  # treated like the kernel's kill that it prevented
         worker.gone()
         self.on_gone(worker)
-        clear_gauges(self._metrics_dir, f"w{worker.slot}")
+        clear_gauges(self._metrics_dir, f"w{worker.number}")
         self._recycling.gone(worker)
         ooms = oom_kills()
-        why = say_death(worker.slot, worker.pid, code, oom=ooms > self._ooms, ahead=ahead)
+        why = say_death(worker.number, worker.pid, code, oom=ooms > self._ooms, ahead=ahead)
         if worker.boot_failure is not None and worker.boot_failure.reason:
             why += f": {worker.boot_failure.reason}"
         death = Death(why, caused, worker.board.fault())
@@ -309,11 +309,11 @@ class Fleet:
             return
         delay, at_birth = 0.0, not worker.session
         if what is Restart.WITHIN_BUDGET:
-            delay = self._births.died() if at_birth else self._budgets[worker.slot].delay()
+            delay = self._births.died() if at_birth else self._budgets[worker.number].delay()
         log.log(
             30 if what is Restart.WITHIN_BUDGET else 20,
             "worker.exited",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             code=code,
             why=death.why,
@@ -323,7 +323,7 @@ class Fleet:
         )
         metrics().restarts.labels(death.caused or ("crash" if what is Restart.WITHIN_BUDGET else "exit")).inc()
         if not (at_birth and self._gave_up(death.why)):
-            self._later(self._spawn(worker.slot, delay, at_birth=at_birth))
+            self._later(self._spawn(worker.number, delay, at_birth=at_birth))
 
     # ---- stopping and replacing
 
@@ -347,7 +347,7 @@ class Fleet:
                         continue
                     log.error(
                         "worker.killed",
-                        slot=worker.slot,
+                        slot=worker.number,
                         pid=worker.pid,
                         reason="it had not left at the drain deadline",
                     )

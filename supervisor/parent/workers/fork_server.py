@@ -208,7 +208,7 @@ class ForkServer:
         try:
             with _no_main_module():
                 process = self._context.Process(
-                    target=run_worker, args=(config, theirs, board), name=f"worker-{config.slot}"
+                    target=run_worker, args=(config, theirs, board), name=f"worker-{config.number}"
                 )
                 process.start()
             # This class watches for the end of the process. If it stayed registered, multiprocessing would take its

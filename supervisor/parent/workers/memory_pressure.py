@@ -114,7 +114,7 @@ class MemoryWatch:
                 os.kill(pid, signal.SIGKILL)
         log.error(
             "worker.killed",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             **running,
             grown_mb=most // _MIB,

@@ -6,7 +6,7 @@
 Always true: only one worker is replaced at a time, so a service never lacks more than one for this reason. The limits
 of jobs and age vary by up to a tenth between workers, so that workers that started together are not replaced together.
 
-Elsewhere: how the slot is filled again (fleet.py); limits that make no sense (limit_warnings.py).
+Elsewhere: how the next worker starts (fleet.py); limits that make no sense (limit_warnings.py).
 """
 
 import random
@@ -78,7 +78,7 @@ class Recycling:
                 continue
             log.info(
                 "worker.recycling",
-                slot=worker.slot,
+                slot=worker.number,
                 pid=worker.pid,
                 reason=reason,
                 jobs=board.ended,
@@ -101,7 +101,7 @@ class Recycling:
         metrics().errors.labels("recycle").inc()
         log.error(
             "worker.killed",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             **running,
             reason=f"it had to be replaced and had not left {self._settings.drain_timeout_s:g} s later",

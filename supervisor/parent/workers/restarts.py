@@ -14,7 +14,7 @@ _WINDOW_S: Final = 60.0
 
 
 class RestartBudget:
-    """The crashes within the last minute, of the processes of one slot or one role."""
+    """The crashes within the last minute, of the workers with one number, or of one side process."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

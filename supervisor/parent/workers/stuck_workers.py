@@ -92,7 +92,7 @@ class StuckWorkers:
                     stay.logged = True
                     log.warning(
                         "worker.slow_start",
-                        slot=worker.slot,
+                        slot=worker.number,
                         pid=worker.pid,
                         for_s=round(for_s, 1),
                         limit_s=limit_s,
@@ -136,7 +136,7 @@ class StuckWorkers:
     def _end(self, worker: WorkerProcess, caused: str, for_s: float, limit_s: float, reason: str, remedy: str) -> None:
         log.error(
             "worker.overdue",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             for_s=round(for_s, 1),
             limit_s=limit_s,

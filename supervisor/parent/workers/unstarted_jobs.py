@@ -114,7 +114,7 @@ class UnstartedJobs:
             metrics().released.labels(worker.queue_named(queues.get(job_id, 0)), "blocked").inc()
         log.info(
             "jobs.given_back",
-            slot=worker.slot,
+            slot=worker.number,
             pid=worker.pid,
             jobs=len(released),
             job_ids=released[:20],

@@ -41,13 +41,13 @@ class WorkerProcess:
 
     def __init__(
         self,
-        slot: int,
+        number: int,
         spawned: Spawned,
         *,
         on_message: Callable[["WorkerProcess", Message], None],
         on_exit: Callable[["WorkerProcess", int | None], None],
     ) -> None:
-        self.slot = slot
+        self.number = number
         self.pid = spawned.pid
         self.state = ProcessState.STARTING
         self.born = time.monotonic()
@@ -59,7 +59,7 @@ class WorkerProcess:
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
         self.counted_before = 0.0
-        """How many runs the metrics of its slot had when it was forked."""
+        """How many runs its metrics files had when it was forked."""
         self.hungry = False
         """Whether it has looked for jobs and has room for more."""
         self.woken_at = 0.0

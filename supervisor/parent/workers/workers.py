@@ -114,10 +114,10 @@ class Workers:
 
     # ---- what happens to the processes
 
-    def _config(self, slot: int) -> WorkerConfig:
+    def _config(self, number: int) -> WorkerConfig:
         common = self._common
         return WorkerConfig(
-            slot, common.settings.name, common.id, common.settings, common.database_url, str(common.metrics_dir)
+            number, common.settings.name, common.id, common.settings, common.database_url, str(common.metrics_dir)
         )
 
     def _gone(self, worker: WorkerProcess) -> None:
