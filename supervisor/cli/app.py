@@ -34,10 +34,10 @@ from supervisor.cli.job_logs import logs
 from supervisor.cli.jobs import list_, show
 from supervisor.cli.matching_jobs import JobCommand
 from supervisor.cli.mcp import mcp
+from supervisor.cli.migrate import migrate
 from supervisor.cli.queues import list_ as list_queues
 from supervisor.cli.queues import pause, resume, set_, unset
 from supervisor.cli.relay import consume, relay
-from supervisor.cli.service import migrate
 from supervisor.cli.service import run as run_service
 from supervisor.cli.slots import slots
 from supervisor.cli.status import status

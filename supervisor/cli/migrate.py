@@ -1,0 +1,92 @@
+"""`supervisor migrate` creates or upgrades the schema."""
+
+import sys
+from contextlib import nullcontext
+from typing import Annotated
+
+import typer
+
+from supervisor.cli.options import DatabaseUrl, Json, Schema
+
+
+def migrate(
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    roles: Annotated[
+        bool, typer.Option("--roles", help="Also create the database roles, and grant them their rights.")
+    ] = False,
+    role_prefix: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Prefix of the roles' names (default: the schema's name).")
+    ] = None,
+    print_only: Annotated[
+        bool, typer.Option("--print", help="With --roles: print the SQL for a DBA and change nothing.")
+    ] = False,
+    as_sql: Annotated[
+        bool, typer.Option("--sql", help="Print the schema as SQL, for Alembic or psql, and change nothing.")
+    ] = False,
+    since: Annotated[
+        int | None,
+        typer.Option("--from", metavar="VERSION", help="With --sql: the version of your schema (default: none yet)."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Create the schema, or upgrade it to this release."""
+    from supervisor.cli import output
+    from supervisor.cli.common import load
+    from supervisor.cli.error_report import wrong_use
+    from supervisor.db.configured_database import database
+    from supervisor.db.queries.operator import refusals
+    from supervisor.db.schema.migrate import known_version
+    from supervisor.db.schema.migrate import migrate as apply
+    from supervisor.db.schema.roles import script as role_script
+    from supervisor.db.schema.script import script as schema_script
+
+    if (role_prefix is not None or print_only) and not roles:
+        raise wrong_use("--print" if print_only else "--role-prefix", "needs --roles")
+    if as_json and (print_only or as_sql):
+        raise wrong_use("--json", f"cannot be used with {'--print' if print_only else '--sql'}")
+    if print_only and as_sql:
+        raise wrong_use("--print", "cannot be used with --sql, which prints the roles too")
+    if since is not None and not as_sql:
+        raise wrong_use("--from", "needs --sql")
+    if since is not None and not 0 <= since <= known_version():
+        raise wrong_use("--from", f"must be 0 to {known_version()}, the version of this release")
+    settings = load(database_url=database_url, schema=schema)
+    prefix = (role_prefix or settings.schema_) if roles else None
+    if as_sql:
+        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix))
+        return
+    if prefix is not None and print_only:
+        sys.stdout.write(role_script(settings.schema_, prefix))
+        return
+    screen = output.console(stderr=True)
+    waiting = screen.status(f"migrating schema {settings.schema_}") if screen.is_terminal else nullcontext()
+    with database(settings, migrated=False) as url, waiting, refusals(settings.schema_):
+        report = apply(url, settings.schema_, role_prefix=prefix)
+    if as_json:
+        output.print_json(
+            {
+                "schema": report.schema,
+                "version_before": report.before,
+                "version": report.after,
+                "applied": list(report.applied),
+                "functions_installed": report.functions_installed,
+                "functions_of": report.functions_of,
+                "roles": list(report.roles),
+            }
+        )
+        return
+    out = output.console()
+    for script in report.applied:
+        out.print(f"applied   {script}", style="green")
+    if report.functions_installed:
+        out.print("installed functions")
+    if report.before == report.after:
+        changed = "its functions were replaced" if report.functions_installed else "nothing to do"
+        if report.functions_of is not None:
+            changed = f"left the functions of release {report.functions_of}, which is newer than this one"
+        out.print(f"schema {report.schema} is at version {report.after}: {changed}")
+    else:
+        out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
+    for role in report.roles:
+        out.print(f"granted   {role}")
