@@ -31,7 +31,7 @@ ENDS: Final = {
     "done": "would be done",
     "waits": "would go on later: they wait, or have snoozed",
     "fails": "would fail again",
-    "lacks": "would wait, because what they need is away",
+    "lacks": "would wait, because a provider that they need is unavailable",
     "outside": "need a call outside of this database, which a rehearsal refuses",
     "killed": "killed their process",
     "stuck": "did not end in time",

@@ -1,4 +1,4 @@
-"""How many jobs one worker should hold: those that run, and a few that wait for a slot.
+"""The size of a claim. A worker should hold the jobs that run, and a few that wait for a slot.
 
     the time that recent jobs took --> how many may wait: as many as start within a moment
     the last claim                 --> how many may start in one slot, if a batch handler takes them together
@@ -6,7 +6,8 @@
 Always true: a job that waits here cannot be claimed by another worker, which may be idle. So few wait, and those that
 would wait too long go back to the queue.
 
-Elsewhere: starting them (executor.py); when to claim (claim_loop.py).
+Elsewhere: starting them (executor.py); when to claim (claim_loop.py); the upper limits, PREFETCH and PREFETCH_SHORT
+(settings/fields.py).
 """
 
 import time

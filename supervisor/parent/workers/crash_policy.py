@@ -25,7 +25,8 @@ long jobs do not have to run alone because one worker was killed.
 Always true: at most one job is charged for one death. If the parent killed the worker, only the job that was the reason
 can be charged. A write changes nothing if the job's lease has moved on: every write carries the session and the token.
 
-Elsewhere: the scoreboard (wire/scoreboard.py); what the events do (functions/060_settle.sql).
+Elsewhere: the scoreboard (wire/scoreboard.py); what each event costs the job (`move` in functions/060_settle.sql); the
+jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 """
 
 from collections.abc import Mapping, Sequence

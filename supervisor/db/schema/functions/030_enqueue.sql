@@ -393,7 +393,7 @@ $fn$;
 --          rate_key, rate_limit, rate_period: at most so many jobs with the same key start in any such period, evenly
 --          spread. rate_cost: how much of the limit this job uses up; the default is 1.
 --          fair_key: jobs of different keys take turns in their queue. It may name arguments of the job in braces
---          (docs/order.md). fair_weight: how many turns the key gets while others get one, 1 to 10.
+--          (docs/queues.md). fair_weight: how many turns the key gets while others get one, 1 to 10.
 --          after: ids of jobs that must be done first. after_failed: what happens if one of them is dead or cancelled:
 --          hold (wait for its retry), cancel, run.
 --          start_within: if the job has not started so long after it was due, it is cancelled as expired.
