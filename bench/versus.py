@@ -14,11 +14,12 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from types import ModuleType
+from typing import Any, Final
 
 from bench import drain, enqueue, latency
 from bench.ground import Ground, in_turns, opened
@@ -98,12 +99,20 @@ def _serve() -> None:
 
 def _round(ground: Ground, bench: str, jobs: int) -> dict[str, float]:
     if bench == "drain":
-        return {"drain, jobs/s": drain.service_round(ground, jobs, {"processes": 4, "concurrency": 10}, True, "v").rate}
+        return {
+            "drain, jobs/s": _service_round(drain)(ground, jobs, {"processes": 4, "concurrency": 10}, True, "v").rate
+        }
     producer = install(PEERS["service"], _note)
     if bench == "latency":
-        return {"latency, p50 ms": latency.service_round(ground, producer, jobs, 4, "v").p50}
+        return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, 4, "v").p50}
     single, bulk = enqueue._alone(ground, producer, jobs, 5 * jobs, "v")
     return {"enqueue, single/s": single, "enqueue, bulk/s": bulk}
+
+
+def _service_round(bench: ModuleType) -> Callable[..., Any]:
+    """The function of *bench* that measures one round of the service. Release 0.1.0 calls it `_service`."""
+    found: Callable[..., Any] = getattr(bench, "service_round", None) or bench._service
+    return found
 
 
 def _note(text: str) -> None:

@@ -3,18 +3,23 @@
 import re
 import sys
 
+import pytest
+
 from bench.versus import ratio
 from tests.support import warm
+from tests.support.sizes import FULL
+from tests.upgrade.releases import PUBLISHED
 
 
 def versus(*words):
     return warm.run([sys.executable, "-m", "bench.versus", *words], cwd=warm.ROOT, text=True, timeout=110)
 
 
-def test_both_trees_are_measured():
-    done = versus("HEAD", "--only", "enqueue", "--rounds", "2", "--jobs", "5")
+@pytest.mark.parametrize("bench", ["latency", "drain", "enqueue"] if FULL else ["latency"])
+def test_this_tree_and_the_published_release_are_measured(bench):
+    done = versus(PUBLISHED, "--only", bench, "--rounds", "2", "--jobs", "5000" if bench == "drain" else "5")
     assert done.returncode == 0, done.stderr
-    assert re.search(r"single/s +HEAD +[\d,.]+\n.*single/s +this tree +[\d,.]+  [\d.]+ x \(", done.stdout)
+    assert re.search(rf"{bench}, .* {PUBLISHED} +[\d,.]+\n{bench}, .* this tree +[\d,.]+  [\d.]+ x \(", done.stdout)
 
 
 def test_an_unknown_commit_is_named():
