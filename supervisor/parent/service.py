@@ -175,10 +175,10 @@ class Parent:
         )
         if self._dispatch.heartbeat.written:
             await asyncio.gather(
-                stopping.send("parent.row_left", self._dispatch.heartbeat.gone(), "left it: it expires by itself"),
+                stopping.send("parent.row_left", self._dispatch.heartbeat.gone, "left it: it expires by itself"),
                 stopping.send(
                     "tally.unwritten",
-                    self._reporting.write_last_counts(),
+                    self._reporting.write_last_counts,
                     "left the last counts out of the table tally",
                 ),
             )

@@ -5,6 +5,7 @@
 
 Always true: if the database does not answer, the stop waits for it only once, however many statements remain. No
 statement is sent after the time limit. If jobs may still be `running` then, the log says so and the exit code is not 0.
+Each of these statements may be sent twice without harm.
 
 Elsewhere: the length of the time limit (supervisor/runtime/stop_budget.py); the stop itself (service.py).
 """
@@ -20,6 +21,7 @@ from supervisor.runtime import stop_budget
 from supervisor.runtime.log import get_logger
 
 _FAILED: Final = (DatabaseUnavailable, DatabaseError, TimeoutError)
+_PAUSE_S: Final = 0.02
 
 log = get_logger("parent")
 
@@ -62,8 +64,7 @@ class Stopping:
             reason = "the database did not answer"
         else:
             try:
-                async with asyncio.timeout(self.left_s):
-                    await leftovers()
+                await self._in_time(leftovers)
             except _FAILED as error:
                 reason = _why(error)
         if reason:
@@ -77,13 +78,26 @@ class Stopping:
             )
         return not reason
 
-    async def send(self, what: str, statement: Awaitable[object], did: str) -> None:
+    async def send(self, what: str, statement: Callable[[], Awaitable[None]], did: str) -> None:
         """Send one of the last statements, if time is left. If it fails, log the event *what* and what it *did*."""
         try:
-            async with asyncio.timeout(self.left_s):
-                await statement
+            await self._in_time(statement)
         except _FAILED as error:
             log.warning(what, reason=_why(error), did=did)
+
+    async def _in_time(self, statement: Callable[[], Awaitable[None]]) -> None:
+        """Send *statement*, and again if its connection breaks. Gives up if no connection can be opened.
+
+        A connection that has been idle since a restart of the database fails at its next use, but a new one works.
+        """
+        async with asyncio.timeout(self.left_s):
+            while True:
+                try:
+                    return await statement()
+                except DatabaseUnavailable as error:
+                    if not error.unsure:
+                        raise
+                await asyncio.sleep(_PAUSE_S)
 
     async def hang_up(self, links: Sequence[Closing]) -> None:
         """Close the connections. If a statement still waits for a silent database, its connection ends with the

@@ -78,3 +78,19 @@ def test_a_database_that_does_not_take_them_back_shows_in_the_exit_code(
     proxy.freeze()
     assert one.stop() == exit_codes.CUT
     assert "SUPERVISOR_LEASE_S" in one.wait_event("stop.jobs_left")["remedy"]
+
+
+def test_the_last_statements_are_sent_again_if_their_connection_breaks(db, service, proxy, nobody_sweeps):
+    """After a failover, a connection that has been idle fails at its next use, although the database is back."""
+    one = service(processes=1, concurrency=4, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
+    proxy.lose_next("work")
+    enqueue_many(db.connect(), [NewJob("t.effect")] * 4)
+    wait_until(lambda: proxy.lost["work"], 10, "the answer is lost")
+    last = {"sweep": "sweep_ended(", "row": 'delete from "supervisor".parent'}
+    proxy.lose(lambda sql: next((name for name, text in last.items() if text in sql and not proxy.lost[name]), None))
+
+    assert one.stop() == exit_codes.OK
+
+    assert (proxy.lost["sweep"], proxy.lost["row"]) == (1, 1)
+    assert one.events("stop.jobs_left") == one.events("parent.row_left") == []
+    assert db.value("select count(*)::int from supervisor.jobs where status = 'running'") == 0
