@@ -57,8 +57,13 @@ def main() -> None:
 
 
 def ratio(values: list[float], base: list[float]) -> str:
-    """The mean ratio of the pairs and its range, as text."""
-    logs = [math.log(value / other) for value, other in zip(values, base, strict=True)]
+    """The mean ratio of the pairs and its range, as text.
+
+    Pairs with a 0 are left out. A latency is 0 if the handler started before the producer learned of its commit.
+    """
+    logs = [math.log(value / other) for value, other in zip(values, base, strict=True) if value and other]
+    if len(logs) < 2:
+        return f"no ratio: only {len(logs)} of {len(values)} rounds are above 0 in both trees"
     mean, error = statistics.mean(logs), 2 * statistics.stdev(logs) / math.sqrt(len(logs))
     return f"{math.exp(mean):.3f} x ({math.exp(mean - error):.3f}-{math.exp(mean + error):.3f})"
 

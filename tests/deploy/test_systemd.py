@@ -85,7 +85,9 @@ def test_the_watchdog_restarts_a_service_that_hangs(manager: Manager, open_dir: 
 
     manager.wait(RUN, "SubState", "auto-restart")
     assert manager.show(RUN, "Result") == "watchdog"
-    assert "in run_parent" in (open_dir / "log").read_text()
+    # The main thread goes on after SIGCONT, so its stack may be cut short. The other threads stand still.
+    stacks = (open_dir / "log").read_text().partition("Fatal Python error: Aborted")[2]
+    assert "log_writer.py" in stacks
 
 
 def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager, open_dir: Path) -> None:

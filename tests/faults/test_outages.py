@@ -196,7 +196,8 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
     all_done(db, [*jobs, *slow], 60)
     runs = Counter(db.effects("start")) | Counter(db.effects("done"))
     repeated = sum(runs.values()) - len(runs)
-    wait_until(lambda: first.metric("supervisor_leases_lost_total") >= repeated, 15, "what was lost is counted")
+    again = {job: count - 1 for job, count in runs.items() if count > 1}
+    wait_until(lambda: first.metric("supervisor_leases_lost_total") >= repeated, 15, f"{again} count as lost leases")
     lost = first.metric("supervisor_leases_lost_total")
     crashes = db.value("select coalesce(sum(crashes), 0)::int from supervisor.history")
     reaped = second.metric("supervisor_reaped_total")

@@ -212,14 +212,14 @@ async def test_a_jobs_own_transaction_on_the_other_sort_of_connection(
 ) -> None:
     """An async handler on a sync connection, and a plain one on an async connection."""
 
-    @handler("d.async")
+    @handler("d.async", backoff=Backoff(600))  # a failed job must not be due again in a later round
     async def in_loop(job: Job, n: int, fail: bool = False) -> None:
         async with job.transaction() as mine:
             await mine.execute("insert into business values (%s)", [n])
             if fail:
                 raise ValueError
 
-    @handler("d.plain")
+    @handler("d.plain", backoff=Backoff(600))
     def in_thread(job: Job, n: int, fail: bool = False) -> None:
         with job.transaction() as mine:
             mine.execute("insert into business values (%s)", [n])
