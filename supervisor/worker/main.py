@@ -518,7 +518,8 @@ class Worker:
                 reason=first_line(error) or "the deadline passed",
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
             )
-            interrupted += self._claim_loop.unstored
+            # The unstored results include those of the interrupted jobs that have ended.
+            interrupted = max(interrupted, len(self._executor.running) + self._claim_loop.unstored)
         await self._hooks.stop(lambda: remaining(self._drain_deadline or 0.0))
         released = self._claim_loop.released
         still_running = len(self._executor.running)

@@ -94,3 +94,17 @@ def test_the_last_statements_are_sent_again_if_their_connection_breaks(db, servi
     assert (proxy.lost["sweep"], proxy.lost["row"]) == (1, 1)
     assert one.events("stop.jobs_left") == one.events("parent.row_left") == []
     assert db.value("select count(*)::int from supervisor.jobs where status = 'running'") == 0
+
+
+def test_an_interrupted_job_whose_end_cannot_be_stored_is_counted_once(db, service, proxy):
+    one = service(processes=1, drain_timeout_s=0.2, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
+    enqueue_many(db.connect(), [NewJob("t.sleep", {"seconds": 60})] * 2)
+    db.wait_for("select count(*)::int from effects where note = 'start'", 2)
+    proxy.freeze()
+    one.send(signal.SIGTERM)
+
+    drained = one.wait_event("worker.drained")
+
+    assert (one.wait_event("drain.unstored")["results"], drained["interrupted"]) == (2, 2)
+    proxy.thaw()
+    assert one.wait_exit() == exit_codes.CUT
