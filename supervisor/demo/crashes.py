@@ -18,6 +18,7 @@ from supervisor.db.queries.demo import SCHEMA, Held
 from supervisor.demo.setup import BATCH, LEASE_S, REAP_EVERY_S, SLACK_S, Setup, new_jobs
 
 _CHANCES: Final = 4
+_MOST_CHANCES: Final = 12
 
 
 class Deaths:
@@ -64,11 +65,11 @@ class Deaths:
         """A worker that runs a slow job and has claimed nine more, and the ids of all ten jobs.
 
         A worker may claim fewer, if its last jobs ran longer or if another worker claims some of the ten. Then this
-        waits until all ten are done, and tries again.
+        waits until all ten are done, and tries again. After a few tries, one unstarted job is enough.
         """
         held, ids = self._hold_some()
-        for _ in range(_CHANCES):
-            if len(held.unstarted) == BATCH - 1:
+        for chance in range(_MOST_CHANCES):
+            if len(held.unstarted) >= (BATCH - 1 if chance < _CHANCES else 1):
                 break
             self._setup.ended(ids, "a batch is done")
             held, ids = self._hold_some()

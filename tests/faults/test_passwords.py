@@ -24,13 +24,18 @@ def test_a_rotated_password_needs_no_restart(db: Database, tmp_path: Path) -> No
     )  # fmt: skip
     del one.env["SUPERVISOR_DATABASE_URL"]
     conn, restored = db.connect(), PASSWORD.replace("'", "''")
+
+    def refused():
+        # Each time: a session that was just logging in is not listed yet, and would keep the service ready.
+        db.terminate_sessions("pg-supervisor%")
+        return "refuses the password" in one.get("/readyz")[1]
+
     with one:
         one.wait_ready()
         assert db.value("select 1") == 1  # this connection stays
         db.server.execute(f"alter role {ROLE} password 'the-next-one'")
         try:
-            db.terminate_sessions("pg-supervisor%")
-            wait_until(lambda: "refuses the password" in one.get("/readyz")[1], 20, "readiness says why")
+            wait_until(refused, 20, "readiness says why")
             secret.write_text(make_conninfo(db.conninfo, password="the-next-one"))
             wait_until(lambda: one.get("/readyz")[0] == 200, 20, "ready again")
             job = enqueue(conn, "t.noop").id
