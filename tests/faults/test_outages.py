@@ -191,6 +191,8 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
     if not FULL:
         load.per_s = 2  # from now on, only B gets these jobs
     wait_out(0.5 + 3 * SHORT_LEASE_S, look, MEMORY_EVERY_S)
+    # If A was cut off in a sweep, B can reap only after the server has ended that transaction, which takes 10 s.
+    db.wait_for("select count(*)::int from supervisor.session where closed_as = 'reaped'", WORKERS, 20)
     proxy.thaw()
     jobs = load.stop()
     all_done(db, [*jobs, *slow], 60)
