@@ -53,8 +53,8 @@ def test_nothing_readable_is_stored_and_everything_is_read(
     assert db.value("select payload::text from supervisor.jobs where id = %s", plain) == '{"note": "plain"}'
     stored = db.value(STORED)
     assert "encrypted" in stored
-    assert "4711" not in stored
-    assert "12.50" not in stored
+    # Whole values, because four digits can occur by chance in so much base64.
+    assert [secret for secret in ("4711-note", "4711-ann", "12.50") if secret in stored] == []
 
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     key = encryption.Keyring(KEY).ids[0]
