@@ -257,7 +257,7 @@ class Model:
 
 
 JOBS, WORKERS = 4, 2
-REPORTS = [event for event in SETTLE_EVENTS if event is not JobEvent.DONE]
+REPORTS = sorted(SETTLE_EVENTS - {JobEvent.DONE})
 
 
 class Life(RuleBasedStateMachine):
@@ -278,8 +278,13 @@ class Life(RuleBasedStateMachine):
             worker.restart()
 
     def _due(self) -> None:
-        """Time passes: every queued job is due."""
-        self.db.execute("update supervisor.job set run_at = clock_timestamp() - interval '1 s' where lease is null")
+        """Time passes: every queued job is due, first those that were claimed least.
+
+        The order must follow from the steps alone, and not from where the rows lie: later draws depend on it.
+        """
+        self.db.execute(
+            "update supervisor.job set run_at = now() - interval '1 h' + claims * interval '1 s' where lease is null"
+        )
 
     def _running(self, worker: int) -> list[int]:
         return [job for job, model in self.jobs.items() if model.holder == self.workers[worker].session]
