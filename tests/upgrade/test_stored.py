@@ -71,6 +71,18 @@ def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand
     assert set(stored.rows(RIGHTS, [function])) == {(ROLE, False), ("pg_monitor", True)}
 
 
+def test_a_later_installation_of_the_functions_drops_none(stored):
+    """A function that is dropped and made again loses the rights that were set by hand."""
+    every_function = "select oid from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"
+    migrate(stored.conninfo)
+    before = stored.rows(every_function)
+    stored.execute("update supervisor.migration set functions = 'of another release'")
+
+    assert migrate(stored.conninfo).functions_installed
+
+    assert stored.rows(every_function) == before
+
+
 def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     migrate(stored.conninfo)
     # Jobs with a rate would take seconds each.

@@ -20,7 +20,13 @@ drop function if exists
     {schema}.schedule_job({schema}.schedule),
     {schema}.wake(text, smallint[], timestamptz);
 
--- These return more columns now, and `create or replace` cannot change the result of a function.
-drop function if exists
-    {schema}.pass_gates(timestamptz, integer),
-    {schema}.pass_notes(timestamptz, integer);
+-- These return more columns now, and `create or replace` cannot change the result of a function. Their parameters are
+-- the same, so the old forms are known by a missing column.
+do $do$
+begin
+    if exists (select from pg_catalog.pg_proc
+                where pronamespace = {schema_literal}::regnamespace and proname = 'pass_notes' and 'expired' <> all (proargnames)) then
+        drop function {schema}.pass_gates(timestamptz, integer), {schema}.pass_notes(timestamptz, integer);
+    end if;
+end
+$do$;
