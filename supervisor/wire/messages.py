@@ -251,7 +251,13 @@ class Isolated:
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """The drain is over. The counts are of jobs since it began."""
+    """The drain is over. The counts are of jobs since it began.
+
+    Attributes:
+        finished: Their handlers ended before the deadline.
+        released: They had not started.
+        interrupted: They still ran at the deadline, or their results could not be stored.
+    """
 
     finished: int
     released: int

@@ -34,7 +34,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.result_writer import ResultWriter, keep_level
-from supervisor.worker.run import Run
+from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 
@@ -180,6 +180,10 @@ class ClaimLoop:
     def unstored(self) -> int:
         """How many results wait to be stored."""
         return self._results.waiting
+
+    def unstored_runs(self) -> set[RunKey]:
+        """The runs whose results are not stored, including those that the database refused."""
+        return {run.key for run in self._results.all()}
 
     @property
     def all_stored(self) -> bool:

@@ -497,7 +497,8 @@ class Worker:
     async def _shut_down(self, claim_loop: asyncio.Task[None], link: Link, pools: HandlerPools) -> int:
         finished_before = self._claim_loop.jobs_done
         await self._wait_while(lambda: bool(self._executor.running))
-        interrupted = len(self._executor.running)
+        finished = self._claim_loop.jobs_done - finished_before
+        interrupted = set(self._executor.running)
         if interrupted:
             self._executor.interrupt()
             # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
@@ -518,14 +519,13 @@ class Worker:
                 reason=first_line(error) or "the deadline passed",
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
             )
-            # The unstored results include those of the interrupted jobs that have ended.
-            interrupted = max(interrupted, len(self._executor.running) + self._claim_loop.unstored)
+            interrupted |= self._claim_loop.unstored_runs()
         await self._hooks.stop(lambda: remaining(self._drain_deadline or 0.0))
         released = self._claim_loop.released
         still_running = len(self._executor.running)
         self._counts.flush_samples()
         self._board.set_header(state=WorkerState.DRAINED)
-        self._channel.send(Drained(self._claim_loop.jobs_done - finished_before, released, interrupted))
+        self._channel.send(Drained(finished, released, len(interrupted)))
         await self._channel.flush(0.5)
         if still_running:
             # Without a parent, the session stays open until its lease passes. If this worker closed it now, other

@@ -105,6 +105,6 @@ def test_an_interrupted_job_whose_end_cannot_be_stored_is_counted_once(db, servi
 
     drained = one.wait_event("worker.drained")
 
-    assert (one.wait_event("drain.unstored")["results"], drained["interrupted"]) == (2, 2)
+    assert (one.wait_event("drain.unstored")["results"], drained["interrupted"], drained["finished"]) == (2, 2, 0)
     proxy.thaw()
     assert one.wait_exit() == exit_codes.CUT
