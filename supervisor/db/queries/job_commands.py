@@ -27,7 +27,7 @@ from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.operation import Operation, Rows
     from supervisor.db.queries.operator import Filter
 
 PAGE: Final = 1000
@@ -131,18 +131,18 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
+    rows = yield from _ask_beside_claims(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s)
+    return {row[0]: row[1] for row in rows}
 
-    def cancelled() -> Operation[dict[int, str]]:
-        rows = yield from ask(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s)
-        return {row[0]: row[1] for row in rows}
 
+def _ask_beside_claims(schema: str, name: str, **values: Any) -> Operation[Rows]:
+    """Send a statement that locks queued jobs. If workers claim them meanwhile and it deadlocks, send it again."""
     tries = 0
     while True:
         try:
-            became: dict[int, str] = yield Block(cancelled())
-            return became
+            rows: Rows = yield Block(ask(schema, name, **values))
+            return rows
         except Exception as error:
-            # If a job is claimed at the same time, the server may end the statement as a deadlock. Then send it again.
             tries += 1
             if sqlstate(error) != _DEADLOCK or tries == _TRIES:
                 raise
@@ -234,5 +234,5 @@ def reschedule(
         The new time of each job. An id is missing if the job was not queued: it runs, has ended, or never existed.
     """
     when = None if at is None else at.isoformat()
-    rows = yield from ask(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s)
+    rows = yield from _ask_beside_claims(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s)
     return {row[0]: datetime.fromisoformat(row[1]) for row in rows}

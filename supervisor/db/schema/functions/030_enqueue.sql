@@ -256,13 +256,15 @@ begin
             continue when not found;
         end if;
         if p_on_conflict = 'replace' and v_state = 'queued' then
+            -- If a claim commits after a statement has read the job, that statement locks the running job, even with
+            -- SKIP LOCKED. The end of the run would then wait for this transaction, or deadlock with it. So the lock is
+            -- taken in a block, and an error undoes it. The block costs a subtransaction. It is left out for a job that
+            -- is not due within a second and waits at no gate, because claims do not take such a job.
             select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
              where j.id = v_other and j.lease is null
+               and j.run_at > clock_timestamp() + interval '1 second' and j.run_at < {schema}.parked_at()
                for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
             if not found then
-                -- Another producer or a claim has locked the job. If this waits for a claim, it then has a lock on the
-                -- running job, and the acknowledgement of that job would wait until this transaction ends. The error
-                -- undoes the block, and with it the lock.
                 begin
                     select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
                      where j.id = v_other and j.lease is null

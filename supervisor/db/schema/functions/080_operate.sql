@@ -46,8 +46,8 @@ $fn$;
 -- Returns  each id with what happened: cancelled, or asked (the job runs, and its handler is being asked to stop). If
 --          an id is missing, the job was neither queued nor running.
 -- Locks    first the queued jobs, in the order of their keys, as bulks of producers lock them; then the running jobs,
---          in the order of ids, as workers lock them. A producer may wait for either of them, but a worker never waits
---          for a producer, so there is no deadlock.
+--          in the order of ids, as workers lock them. If jobs are claimed during the call, it can deadlock with their
+--          worker (40P01). The worker then tries again, and so must the caller.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_job(p_ids bigint[], p_kill_after interval) returns table (id bigint, what text)
 language plpgsql security definer
@@ -127,7 +127,8 @@ $fn$;
 --          has ended.
 -- Gates    A job that waits at a gate stays there. When it may pass, it is due at the new time.
 -- Locks    the queued jobs, in the order of their keys, as bulks of producers lock them. Claims skip locked rows. If a
---          claim has locked a row first, this waits for it, and leaves that job alone.
+--          claim has locked a row first, this waits for it, and leaves that job alone. That can deadlock, as in
+--          cancel_job.
 -- Marks    The new time is never before the present, so every worker finds the job. If this commits late, the wake-up
 --          sets marks back to it, as for an enqueue.
 -- Rights   as retry_job.
