@@ -4,6 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.process.shared import db, service, shared, shared_in_file
+
+__all__ = ["db", "service", "shared", "shared_in_file"]
+
 
 @pytest.fixture
 def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:

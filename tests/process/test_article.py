@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, job, wait_done
@@ -97,10 +98,6 @@ def test_a_service_stopped_mid_run_returns_the_unstarted_with_attempts_unspent(d
 
 
 BAD: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
-    ("t.fail", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "RuntimeError"}),
-    ("t.raise_system_exit", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "SystemExit: 3"}),
-    ("t.raise_system_exit_sync", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "SystemExit: 3"}),
-    ("t.keyboard_interrupt", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "KeyboardInterrupt"}),
     ("t.exit", {"code": 7}, {"attempts": 0, "crashes": 2, "reason": "crashes", "text": "exited with code 7"}),
     ("t.exit_sync", {"code": 0}, {"attempts": 0, "crashes": 2, "reason": "crashes", "text": "exited with code 0"}),
     # Exit codes that the service itself uses with a meaning: cut at the drain, cannot start, unknown.
@@ -110,20 +107,32 @@ BAD: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
     ("t.segv", {}, {"attempts": 0, "crashes": 2, "reason": "crashes", "text": "SIGSEGV"}),
     ("t.segv_read", {}, {"attempts": 0, "crashes": 2, "reason": "crashes", "text": "SIGSEGV"}),
     ("t.segv_read_sync", {}, {"attempts": 0, "crashes": 2, "reason": "crashes", "text": "SIGSEGV"}),
+    # These come last, so the workers that ran them are the ones that must drain at the end.
+    ("t.fail", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "RuntimeError"}),
+    ("t.raise_system_exit", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "SystemExit: 3"}),
+    ("t.raise_system_exit_sync", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "SystemExit: 3"}),
+    ("t.keyboard_interrupt", {}, {"attempts": 2, "crashes": 0, "reason": "attempts", "text": "KeyboardInterrupt"}),
 ]
 
 
 @pytest.mark.parametrize(
     ("kind", "payload", "end"), BAD, ids=[f"{kind}{payload.get('code', '')}" for kind, payload, _ in BAD]
 )
+@shares_service
 def test_a_bad_handler_is_charged_and_nobody_else_is(
     kind: str, payload: dict[str, Any], end: dict[str, Any], db: Database, service: Start
 ) -> None:
-    """One job among many raises, exits or breaks its process. The service goes on."""
-    good = enqueue(db, "t.effect", count=30) + enqueue(db, "t.sleep", {"seconds": 0.2}, count=10)
-    [bad] = enqueue(db, kind, payload, max_attempts=2, max_crashes=2, priority=-1)
-    good += enqueue(db, "t.effect_sync", count=30)
+    """One job among many raises, exits or breaks its process. The service goes on, and stops well in the end."""
     one = service(processes=2, retry_base_s=0.02, restart_budget=1000)
+    bad, *good = enqueue_all(
+        db,
+        [
+            {"kind": kind, "payload": payload, "max_attempts": 2, "max_crashes": 2, "priority": -1},
+            *[{"kind": "t.effect"}] * 30,
+            *[{"kind": "t.sleep", "payload": {"seconds": 0.2}}] * 10,
+            *[{"kind": "t.effect_sync"}] * 30,
+        ],
+    )
     wait_done(db, len(good))
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[bad])
 
@@ -140,7 +149,9 @@ def test_a_bad_handler_is_charged_and_nobody_else_is(
     wait_done(db, len(good) + 1)
     assert db.effects()[last] == 1
     assert one.alive
-    assert one.stop() == 0
+    if dead["crashes"]:
+        one.wait_event("worker.recovered", count=dead["crashes"], charged_job=bad)
+    one.wait_workers(2)
     if kind.startswith("t.segv"):
         assert "tests/support/handlers.py" in dead["last_error"], "it says where the handler was"
         assert all("Segmentation fault" in event["traceback"] for event in one.events("worker.exited", code=-11))

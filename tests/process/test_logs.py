@@ -11,6 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from supervisor.runtime import exit_codes
+from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.health import HealthWatch
@@ -148,6 +149,7 @@ UNREACHABLE = {
         *((case, way) for case in list(UNREACHABLE)[:3] for way in ("file", "flag")),
     ],
 )
+@shares_service
 def test_an_address_that_does_not_connect_is_told_without_its_password(
     case: str, way: str, db: Database, tmp_path: Path
 ) -> None:
@@ -198,6 +200,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("case", MALFORMED)
+@shares_service
 def test_a_malformed_address_is_refused_without_its_password(case: str, db: Database) -> None:
     """B41: in one line, with the exit code for wrong settings."""
     with Service(db, processes=1, database_url=MALFORMED[case]) as one:

@@ -9,6 +9,7 @@ import pytest
 
 from supervisor import cancel_jobs, result_of, signal
 from supervisor.errors import JobFailed
+from tests.process.shared import shares_service
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.service import Service
@@ -16,12 +17,13 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 HANDLERS = "tests.support.durable_handlers"
+DEATHS = {"restart_budget": 1000}  # for a service whose workers die in test after test
 
 
 @pytest.fixture(autouse=True)
 def tables(db: Database) -> None:
-    db.execute("create table stock (job_id bigint)")
-    db.execute("create table charge (key text, job_id bigint)")
+    db.execute("create table if not exists stock (job_id bigint); delete from stock")
+    db.execute("create table if not exists charge (key text, job_id bigint); delete from charge")
 
 
 def start(service: Start, **options: Any) -> Service:
@@ -46,8 +48,9 @@ def waits(db: Database, job_id: int, what: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["d.order", "d.order_sync"])
+@shares_service
 def test_a_job_goes_on_where_its_process_died(db: Database, service: Start, kind: str) -> None:
-    start(service, processes=2)
+    start(service, processes=2, **DEATHS)
     for die in ("", "charge", "reserve", "ship"):  # one after the other: a death ends all runs of its worker
         [job_id] = enqueue(db, kind, {"die_after": die})
         assert result(db, job_id) == ["12.50", "0", "1", "2"], die
@@ -66,6 +69,7 @@ def test_a_job_goes_on_where_its_process_died(db: Database, service: Start, kind
     assert db.value("select count(*) from supervisor.step") == 0, "they go with their jobs"
 
 
+@shares_service
 def test_failures_count_only_without_progress(db: Database, service: Start) -> None:
     start(service)
     [job_id] = enqueue(db, "d.progress", {"steps": 6})
@@ -73,6 +77,7 @@ def test_failures_count_only_without_progress(db: Database, service: Start) -> N
     assert notes(db, job_id) == {f"step {number}": 1 for number in range(6)}
 
 
+@shares_service
 def test_a_step_is_tried_again_in_place(db: Database, service: Start) -> None:
     start(service)
     [enough] = enqueue(db, "d.retries", {"times": 2, "attempts": 3})
@@ -91,6 +96,7 @@ def test_a_step_is_tried_again_in_place(db: Database, service: Start) -> None:
         ("name", "step '' of kind 'd.misused': its name must not be empty"),
     ],
 )
+@shares_service
 def test_a_misused_step_ends_the_job_with_the_reason(db: Database, service: Start, how: str, reason: str) -> None:
     start(service)
     [job_id] = enqueue(db, "d.misused", {"how": how})
@@ -104,9 +110,10 @@ def test_a_misused_step_ends_the_job_with_the_reason(db: Database, service: Star
 
 
 @pytest.mark.parametrize(("mode", "paid"), [("paid", 1), ("none", 1), ("unpaid", 1)])
+@shares_service
 def test_a_charge_is_found_again(db: Database, service: Start, mode: str, paid: int) -> None:
     """The process dies after the charge, or before it: there is one charge, and the job has its value."""
-    start(service)
+    start(service, **DEATHS)
     [job_id] = enqueue(db, "d.pay", {"mode": mode})
     assert result(db, job_id) == (None if mode == "none" else job_id)
     assert db.value("select count(*) from charge") == paid
@@ -114,8 +121,9 @@ def test_a_charge_is_found_again(db: Database, service: Start, mode: str, paid: 
 
 
 @pytest.mark.parametrize("again", [False, True])
+@shares_service
 def test_a_person_answers_for_a_step_in_doubt(db: Database, service: Start, again: bool) -> None:
-    start(service)
+    start(service, **DEATHS)
     [job_id] = enqueue(db, "d.pay", {"mode": "doubt"})
     with pytest.raises(JobFailed, match="the bank does not answer for this key") as failed:
         result(db, job_id)
@@ -133,6 +141,7 @@ def test_a_person_answers_for_a_step_in_doubt(db: Database, service: Start, agai
 # -- waiting ---------------------------------------------------------------------------------------
 
 
+@shares_service
 def test_a_signal_before_during_and_without_a_commit(db: Database, service: Start) -> None:
     start(service)
     with db.connect() as conn:
@@ -159,6 +168,7 @@ def test_a_signal_before_during_and_without_a_commit(db: Database, service: Star
     assert result(db, late) == "too late"
 
 
+@shares_service
 def test_a_signal_that_never_came_can_come_before_a_retry(db: Database, service: Start) -> None:
     start(service)
     [job_id] = enqueue(db, "d.impatient", {"name": "x"})
@@ -181,6 +191,7 @@ def test_signals_and_waits_at_the_same_time_never_miss_each_other(db: Database, 
         assert [result_of(conn, job_id, timeout=30) for job_id in jobs] == list(range(count))
 
 
+@shares_service
 def test_steps_beside_a_wait_go_on(db: Database, service: Start) -> None:
     start(service)
     [job_id] = enqueue(db, "d.beside", {"name": "beside"})
@@ -194,6 +205,7 @@ def test_steps_beside_a_wait_go_on(db: Database, service: Start) -> None:
 # -- other jobs ------------------------------------------------------------------------------------
 
 
+@shares_service
 def test_gathered_jobs_give_their_results_in_order(db: Database, service: Start) -> None:
     start(service, processes=2)
     [job_id] = enqueue(db, "d.parent", {"count": 30})
@@ -203,8 +215,9 @@ def test_gathered_jobs_give_their_results_in_order(db: Database, service: Start)
     assert result(db, none) == "0"
 
 
+@shares_service
 def test_a_gathered_job_fails(db: Database, service: Start) -> None:
-    start(service)
+    start(service, processes=2)
     [caught] = enqueue(db, "d.parent", {"count": 3, "failing": 1, "catch": True})
     assert result(db, caught) == "1 of 3"
     [job_id] = enqueue(db, "d.parent", {"count": 3, "failing": 2})
@@ -219,6 +232,7 @@ def test_a_gathered_job_fails(db: Database, service: Start) -> None:
     assert result(db, job_id) == "3"
 
 
+@shares_service
 def test_cancelling_a_job_cancels_those_that_it_gathers(db: Database, service: Start) -> None:
     start(service, processes=2)
     [job_id] = enqueue(db, "d.slow_parent")
@@ -234,8 +248,9 @@ def test_cancelling_a_job_cancels_those_that_it_gathers(db: Database, service: S
 # -- beginning again -------------------------------------------------------------------------------
 
 
+@shares_service
 def test_a_dead_job_begins_again_where_it_is_told_to(db: Database, service: Start) -> None:
-    start(service)
+    start(service, processes=2)
     [job_id] = enqueue(db, "d.misused", {"how": "type"}, max_attempts=1)
     with pytest.raises(JobFailed, match="again"):
         result(db, job_id)
