@@ -64,10 +64,14 @@ def test_it_runs_jobs_inside_the_block_and_leaves_the_process_as_it_was(db: Data
     assert {thread.name for thread in threading.enumerate()}.isdisjoint({"supervisor_service"})
 
 
+@pytest.mark.usefixtures("forked")
 async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
+    gate = db.connect(autocommit=False)
+    gate.execute("lock table supervisor.session")  # no worker can become ready
     starting = asyncio.create_task(supervisor_service().__aenter__())
     await wait_until_async(lambda: services_of(os.getpid()), 20, "the service has a process")
     starting.cancel()
+    gate.rollback()
     with pytest.raises(asyncio.CancelledError):
         await starting
     await wait_until_async(lambda: not services_of(os.getpid()), 40, "the service has left")

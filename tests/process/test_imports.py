@@ -19,6 +19,7 @@ import pytest
 
 from bench.ports import free_port
 from supervisor.runtime import exit_codes
+from tests.process.test_fork import WARM_FORK_SERVERS
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
@@ -55,7 +56,7 @@ def start(db: Database) -> Iterator[Start]:
     with contextlib.ExitStack() as running:
 
         def begin(**options: Any) -> Service:
-            one = running.enter_context(Service(db, handlers=HANDLERS, **options))
+            one = running.enter_context(Service(db, handlers=HANDLERS, **WARM_FORK_SERVERS, **options))
             one.wait_ready(90)
             return one
 
@@ -142,7 +143,7 @@ def test_handlers_that_do_not_import_stop_the_service_wherever_they_are_imported
     db: Database, tmp_path: Path, opens: str, error: str
 ) -> None:
     env = {"OPENS": opens, "OPENS_AT": str(tmp_path / "once")}
-    with Service(db, handlers=HANDLERS, processes=2, env=env) as one:
+    with Service(db, handlers=HANDLERS, processes=2, env=env, **WARM_FORK_SERVERS) as one:
         assert one.wait_exit(60) == exit_codes.CONFIG
         assert error in one.events("handlers.failed")[0]["traceback"]
 

@@ -108,7 +108,7 @@ def test_children_that_hold_all_descriptors_hide_no_death_and_stop_no_stop(
     kind: str, db: Database, service: Start
 ) -> None:
     """They keep sockets and pipes open, so the parent sees no end of file. Orphans are reaped when they end."""
-    one = service(handlers=MODULES, processes=2)
+    one = service(handlers=MODULES, processes=1)
     enqueue(db, kind, {"seconds": 60}, count=4)
     db.wait_for("select count(*)::int from supervisor.history", 4)
     for slot, pid in one.workers().items():

@@ -2,6 +2,7 @@
 
 import ast
 import contextlib
+import re
 import types
 import typing
 from collections.abc import Mapping
@@ -124,15 +125,18 @@ def test_each_setting_is_read_somewhere() -> None:
     def attributes(tree: ast.AST) -> set[str]:
         return {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
 
-    read: set[str] = set()
+    unread = set(Settings.model_fields)
     for path in Path(ROOT, "supervisor").rglob("*.py"):
-        tree = ast.parse(path.read_text(encoding="utf-8"))
+        text = path.read_text(encoding="utf-8")
+        if unread.isdisjoint(re.findall(r"\.(\w+)", text)):
+            continue  # to parse it takes far longer
+        tree = ast.parse(text)
         if "settings" not in path.parts:
-            read |= attributes(tree)
+            unread -= attributes(tree)
         elif path.name == "rules.py":  # what it checks is not used by that, but its properties and `_remember` use some
             for node in ast.walk(tree):
                 if isinstance(node, ast.FunctionDef) and (
                     node.name == "_remember" or "property" in map(ast.unparse, node.decorator_list)
                 ):
-                    read |= attributes(node)
-    assert [variable(name) for name in Settings.model_fields if name not in read] == []
+                    unread -= attributes(node)
+    assert [variable(name) for name in Settings.model_fields if name in unread] == []

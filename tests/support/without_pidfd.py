@@ -1,13 +1,13 @@
-"""Run a program where the kernel refuses pidfd_open, as old ones and containers' profiles do.
+"""Run a Python module where the kernel refuses pidfd_open, as old ones and containers' profiles do.
 
-    python -m tests.support.without_pidfd PROGRAM ARGUMENT ...
+    python -m tests.support.without_pidfd python -m MODULE ARGUMENT ...
 
 A seccomp filter of this process answers ENOSYS; what it starts has the same filter.
 """
 
 import ctypes
 import errno
-import os
+import runpy
 import struct
 import sys
 
@@ -43,4 +43,5 @@ def refuse() -> None:
 
 if __name__ == "__main__":
     refuse()
-    os.execvp(sys.argv[1], sys.argv[1:])
+    sys.argv = sys.argv[3:]
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
