@@ -23,6 +23,7 @@ def shifted():
     return real() + float(os.environ["CLOCK_SHIFT_S"]) + jump
 time.time = shifted
 time.time_ns = lambda: int(shifted() * 1e9)
+open(os.path.join(os.path.dirname(__file__), f"shifted-{os.getpid()}"), "w").close()
 """
 
 
@@ -36,8 +37,10 @@ def test_a_wrong_host_clock_changes_nothing(
         handlers=MODULES, processes=1, concurrency=10, lease_s=3, retry_base_s=1, poll_every_s=60,
         env={
             "PYTHONPATH": f"{tmp_path}:{ROOT}", "CLOCK_SHIFT_S": str(shift_s), "CLOCK_JUMP_S": str(jump_s),
+            "PYTHONNOUSERSITE": "1",  # this makes support/warm start Python anew: a fork imports no sitecustomize
         },
     )  # fmt: skip
+    assert (tmp_path / f"shifted-{one.parent_pid}").exists(), "the clock is right: this test shows nothing"
     conn = db.connect()
     long = enqueue(conn, "t.sleep", {"seconds": 7}).id
     delayed = enqueue(conn, "t.effect", in_=3.0).id
