@@ -21,6 +21,7 @@ import pytest
 from bench.ports import free_port
 from tests.support.cable import Cable
 from tests.support.proc import in_session
+from tests.support.sizes import FULL
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
@@ -111,7 +112,11 @@ class Nats:
 
 
 class Rabbit:
-    """A rabbitmq-server with an epmd of its own. Slow to start: one per test session."""
+    """A rabbitmq-server with an epmd of its own. Slow to start: one per test session.
+
+    Most of a start is the loading of code. So at the default size an orderly stop ends only the broker, and keeps its
+    Erlang machine, as `rabbitmqctl stop_app` does. SIGKILL ends both at every size.
+    """
 
     def __init__(self, base: Path) -> None:
         program("rabbitmq-server", "apt install rabbitmq-server")
@@ -122,6 +127,7 @@ class Rabbit:
         self.max_message_size = 1 << 20
         self._epmd: subprocess.Popen[bytes] | None = None
         self._process: subprocess.Popen[bytes] | None = None
+        self._broker_stopped = False
         self._env = {
             **os.environ,
             "HOME": str(self._dir),
@@ -170,7 +176,12 @@ class Rabbit:
 
     def start(self) -> None:
         if self._process is not None and self._process.poll() is None:
+            if self._broker_stopped:
+                self._call("start")
+                self._broker_stopped = False
+                wait_until(self._speaks, 60, "rabbitmq-server answers")
             return
+        self._broker_stopped = False
         (self._dir / "rabbitmq.config").write_text(
             f"[{{rabbit, [{{max_message_size, {self.max_message_size}}}, {{disk_free_limit, 50000000}},"
             " {vm_memory_high_watermark, {absolute, 1000000000}}]}].\n"
@@ -187,6 +198,13 @@ class Rabbit:
         if self._ended():
             pytest.fail(f"rabbitmq-server did not start: {self.log.read_text()[-3000:]}")
 
+    def _call(self, function: str) -> None:
+        """Call a function of the module `rabbit` in the server, and wait for its end."""
+        address = f"127.0.0.1:{self._env['RABBITMQ_DIST_PORT']}"
+        words = [program("erl_call", "apt install erlang-base"), "-address", address, "-a", f"rabbit {function}"]
+        done = subprocess.run(words, env=self._env, capture_output=True, text=True, timeout=90, check=False)
+        assert done.stdout == "ok", (done, self.log.read_text()[-3000:])
+
     def _ended(self) -> bool:
         return self._process is None or self._process.poll() is not None
 
@@ -200,8 +218,12 @@ class Rabbit:
             return False
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """Ended when nothing of its session lives any more: the server has helpers, and keeps its port to the last."""
+        """Return when the broker is down. The server has helpers, and after a signal keeps its port to the last."""
         if self._process is None:
+            return
+        if number == signal.SIGTERM and not FULL and not self._ended():
+            self._call("stop")
+            self._broker_stopped = True
             return
         session = self._process.pid
         if self._process.poll() is None:
