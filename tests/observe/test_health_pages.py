@@ -19,6 +19,7 @@ from tests.support.observe_handlers import MODULES
 from tests.support.servers import Server
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -71,7 +72,7 @@ def test_a_database_that_is_away_takes_readiness_and_nothing_else(
     one = service(handlers=MODULES, processes=2, concurrency=5, lease_s=600, renew_every_s=1, connect_timeout_s=2)
     run_jobs(db, 50, 0)
     wait_until(lambda: tallied(db, "done") == 50, SOON_S, "they are in the tally")
-    wait_until(lambda: one.metric("supervisor_table_bytes") > 0, SOON_S, "tables are shown")
+    wait_slowly(lambda: one.metric("supervisor_table_bytes") > 0, SOON_S, "tables are shown")
     workers = one.worker_pids()
     assert readyz(one) == (200, {**readyz(one)[1], "status": "ready", "reasons": [], "degraded": []})
     # These are stored and counted, but hardly tallied yet when the server goes.
@@ -94,8 +95,8 @@ def test_a_database_that_is_away_takes_readiness_and_nothing_else(
 
         # An answer that was on its way when the server went may be taken for its return, for a moment.
         wait_until(told, SOON_S, "readiness and the page say why")
-        wait_until(lambda: "supervisor_queue_jobs{" not in one.get("/metrics")[1], SOON_S, "stale depths are gone")
-        wait_until(lambda: "supervisor_table_bytes{" not in one.get("/metrics")[1], 15, "stale sizes are gone")
+        wait_slowly(lambda: "supervisor_queue_jobs{" not in one.get("/metrics")[1], SOON_S, "stale depths are gone")
+        wait_slowly(lambda: "supervisor_table_bytes{" not in one.get("/metrics")[1], 15, "stale sizes are gone")
         assert one.metric("supervisor_refresh_age_seconds", figures="queues") > 1
         wait_until(lambda: time.monotonic() - gone > AWAY_S, AWAY_S + 1, "the outage lasts")
         assert one.metric("supervisor_refresh_age_seconds", figures="queues") >= AWAY_S - 2
@@ -103,7 +104,7 @@ def test_a_database_that_is_away_takes_readiness_and_nothing_else(
         back = time.monotonic()
         wait_until(lambda: readyz(one)[0] == 200, SOON_S, "ready again")
         returned = time.monotonic() - back
-        wait_until(lambda: "supervisor_table_bytes{" in one.get("/metrics")[1], SOON_S, "figures are shown again")
+        wait_slowly(lambda: "supervisor_table_bytes{" in one.get("/metrics")[1], SOON_S, "figures are shown again")
     report(
         f"not ready after {turned:.1f} s, ready {returned:.1f} s after the return;"
         f" /livez silent for {live.longest_silence_s:.2f} s at most in {live.answers} answers"
@@ -181,11 +182,11 @@ def test_a_look_that_is_stuck_delays_no_renewal_and_no_job(
     """Reading figures and writing the tally have a connection of their own, and a limit of time."""
     one = service(handlers=MODULES, processes=1, lease_s=3, statement_timeout_s=1)
     run_jobs(db, 5, 0)
-    wait_until(lambda: one.metric("supervisor_queue_lanes") > 0, SOON_S, "figures are shown")
+    wait_slowly(lambda: one.metric("supervisor_queue_lanes") > 0, SOON_S, "figures are shown")
     conn = db.connect(autocommit=False)
     conn.execute(f"lock table supervisor.{table} in access exclusive mode".encode())
     run_jobs(db, 5, 5)
-    wait_until(lambda: one.metric("supervisor_errors_total", where=where) >= 3, 20, "it was given up three times")
+    wait_slowly(lambda: one.metric("supervisor_errors_total", where=where) >= 3, 20, "it was given up three times")
     assert one.metric("supervisor_lease_renewal_age_seconds") < 2
     assert one.metric("supervisor_degraded", reason="fenced") == 0
     assert readyz(one)[0] == 200

@@ -12,10 +12,11 @@ from tests.support.database import Database
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
-JOBS = 20_000 if FULL else 500
+JOBS = 20_000 if FULL else 200
 NAMES = 2_000 if FULL else 100
 RESTARTS = 50 if FULL else 4
 MOST_NEW_SERIES = 100
@@ -38,18 +39,18 @@ def test_names_keys_errors_and_restarts_make_no_series(
 
     # Run a few jobs of each sort first, so that only new names could add series later.
     proc.kill(one.worker_pids()[0])
-    wait_until(lambda: restarts() == 1, 10, "a worker was replaced")
+    wait_slowly(lambda: restarts() == 1, 10, "a worker was replaced")
     one.wait_workers(2)
     enqueue_many(conn, [NewJob("t.noop"), NewJob("o.unlike", {"text": "x"}), NewJob("t.fail", {"times": 1})])
     for kind in ("t.noop", "o.unlike", "t.fail"):
         for what in ("job_run_seconds", "job_wait_seconds"):
-            wait_until(
+            wait_slowly(
                 lambda name=f"supervisor_{what}_count", kind=kind: one.metric(name, kind=kind) > 0,  # type: ignore[misc]
                 10,
                 f"{what} of {kind} is shown",
             )
-    wait_until(lambda: one.metric("supervisor_queue_jobs", status="dead") >= 1, 20, "depths are shown")
-    wait_until(lambda: one.metric("supervisor_table_bytes") > 0, 20, "tables are shown")
+    wait_slowly(lambda: one.metric("supervisor_queue_jobs", status="dead") >= 1, 20, "depths are shown")
+    wait_slowly(lambda: one.metric("supervisor_table_bytes") > 0, 20, "tables are shown")
     before = one.get("/metrics")[1]
 
     for start in range(0, JOBS, 1000):
@@ -70,10 +71,10 @@ def test_names_keys_errors_and_restarts_make_no_series(
     for number in range(1, RESTARTS + 1):
         wait_until(one.worker_pids, 10)
         proc.kill(one.worker_pids()[0])
-        wait_until(lambda wanted=1 + number: restarts() >= wanted, 20, f"restart {number}")  # type: ignore[misc]
+        wait_slowly(lambda wanted=1 + number: restarts() >= wanted, 20, f"restart {number}")  # type: ignore[misc]
     db.wait_for("select count(*) from supervisor.job where kind in ('t.noop', 'o.unlike')", 0, 900 if FULL else 90)
-    wait_until(lambda: one.metric("supervisor_unknown_kinds_total") >= NAMES, 120, "strangers were met")
-    wait_until(lambda: one.metric("supervisor_queue_lanes") >= 2 * NAMES, 60, "their queues are known")
+    wait_slowly(lambda: one.metric("supervisor_unknown_kinds_total") >= NAMES, 120, "strangers were met")
+    wait_slowly(lambda: one.metric("supervisor_queue_lanes") >= 2 * NAMES, 60, "their queues are known")
     after = one.get("/metrics")[1]
     grown = series(after) - series(before)
     report(

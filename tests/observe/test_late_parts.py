@@ -12,10 +12,12 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 SOON_S = 40  # limits are 10 s and 15 s
+SETTINGS: dict[str, Any] = {"handlers": MODULES, "watch_every_s": None}  # no test here needs the database's figures
 
 
 def reasons(service: Service) -> list[str]:
@@ -28,7 +30,7 @@ def reasons(service: Service) -> list[str]:
 
 
 def wait_reason(service: Service, words: str) -> None:
-    wait_until(lambda: any(words in reason for reason in reasons(service)), SOON_S, f"not ready: {words}")
+    wait_slowly(lambda: any(words in reason for reason in reasons(service)), SOON_S, f"not ready: {words}")
     assert service.metric("supervisor_ready") == 0
     assert service.metric("supervisor_degraded", reason="late") == 1
 
@@ -40,7 +42,7 @@ def wait_well(service: Service) -> None:
 @pytest.mark.timeout(120)
 def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> None:
     """No job can be claimed, although the database answers other statements."""
-    one = service(handlers=MODULES, processes=2, health_port="auto")
+    one = service(**SETTINGS, processes=1)
     assert reasons(one) == []
     holder = db.connect(autocommit=False)
     holder.execute("lock table supervisor.job in access exclusive mode")
@@ -58,7 +60,7 @@ def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> Non
 @pytest.mark.timeout(120)
 def test_results_that_cannot_be_stored_take_readiness(db: Database, service: Start) -> None:
     """Looks and sweeps go on; the worker's own statement has no answer, so it takes no further job."""
-    one = service(handlers=MODULES, processes=1, health_port="auto")
+    one = service(**SETTINGS, processes=1)
     holder = db.connect(autocommit=False)
     holder.execute("lock table supervisor.history in access exclusive mode")
     enqueue(db, "t.noop")
@@ -72,7 +74,7 @@ def test_results_that_cannot_be_stored_take_readiness(db: Database, service: Sta
 @pytest.mark.timeout(120)
 def test_stopped_workers_take_readiness(db: Database, service: Start) -> None:
     """Their processes exist and say that they are ready, and nothing runs."""
-    one = service(handlers=MODULES, processes=2, health_port="auto")
+    one = service(**SETTINGS, processes=2)
     pids = one.wait_workers(2)
     for pid in pids:
         proc.kill(pid, signal.SIGSTOP)
@@ -88,7 +90,7 @@ def test_stopped_workers_take_readiness(db: Database, service: Start) -> None:
 @pytest.mark.timeout(120)
 def test_a_reaper_that_fails_each_round_takes_readiness(db: Database, service: Start) -> None:
     """Jobs of lost machines would stay where they are for ever."""
-    one = service(handlers=MODULES, processes=1, health_port="auto")
+    one = service(**SETTINGS, processes=1)
     db.execute("alter function supervisor.reap(timestamptz, bigint[], bigint[]) rename to reap_elsewhere")
     wait_reason(one, "lapsed leases have not been looked for")
     assert one.metric("supervisor_errors_total", where="tend") >= 2
@@ -100,7 +102,7 @@ def test_a_reaper_that_fails_each_round_takes_readiness(db: Database, service: S
 def test_a_history_that_cannot_be_dropped_is_no_failure_to_reap(db: Database, service: Start) -> None:
     """Old partitions stay, which is logged and counted. Jobs of lost workers are still reaped: the service is ready."""
     db.execute("alter function supervisor.drop_partitions(interval) rename to drop_elsewhere")
-    one = service(handlers=MODULES, processes=1, health_port="auto")
+    one = service(**SETTINGS, processes=1)
     wait_until(lambda: one.metric("supervisor_errors_total", where="retention") >= 1, SOON_S, "it is counted")
     assert one.events("tend.refused") == []
     assert one.metric("supervisor_part_success_age_seconds", part="tend") < SOON_S

@@ -10,6 +10,7 @@ from tests.support import proc
 from tests.support.database import Database
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -26,7 +27,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     enqueue(conn, "t.effect", {"note": 1})  # its payload fits nothing
     db.wait_for("select count(*) from supervisor.job", 0, 20)
     # Samples are written a quarter of a second later. They are lost if the worker dies before that.
-    wait_until(lambda: one.metric("supervisor_job_wait_seconds_count", kind="o.order") == 40, 5, "waits are written")
+    wait_slowly(lambda: one.metric("supervisor_job_wait_seconds_count", kind="o.order") == 40, 5, "waits are written")
     wait_until(lambda: one.metric("supervisor_ack_batch_sum") == 40 + 3, 5, "batches are written")
     crash = enqueue(conn, "t.exit", max_crashes=2).id
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", 20, [crash])
@@ -56,7 +57,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     assert one.metric("supervisor_notices_total") >= 1
 
     # And the database's own view of it.
-    wait_until(lambda: one.metric("supervisor_queue_jobs", status="dead") == 2 + 1 + 1 + 1, 10, "the dead are shown")
+    wait_slowly(lambda: one.metric("supervisor_queue_jobs", status="dead") == 2 + 1 + 1 + 1, 10, "the dead are shown")
     wait_until(
         lambda: db.value("select coalesce(sum(n), 0)::int from supervisor.tally") == total, 10, "the tally has them all"
     )
@@ -137,13 +138,13 @@ def test_each_step_is_counted_once_and_what_waits_is_shown(db: Database, service
     enqueue(conn, "d.approval", {"name": "yes"})
     enqueue(conn, "d.refused")
     db.wait_for("select count(*)::int from supervisor.job", 1, 20)
-    wait_until(lambda: one.metric("supervisor_waiting_jobs", waits_for="signal") == 1, 10, "one waits")
+    wait_slowly(lambda: one.metric("supervisor_waiting_jobs", waits_for="signal") == 1, 10, "one waits")
     assert one.metric("supervisor_waiting_jobs", waits_for="jobs") == 0
-    wait_until(lambda: one.metric("supervisor_waiting_oldest_seconds", waits_for="signal") > 1, 10, "its age is shown")
+    wait_slowly(lambda: one.metric("supervisor_waiting_oldest_seconds", waits_for="signal") > 1, 10, "its age is shown")
     assert one.metric("supervisor_jobs_total", kind="d.approval", outcome="waiting") == 2
     signal(conn, "yes")
     db.wait_for("select count(*)::int from supervisor.job", 0, 20)
-    wait_until(lambda: one.metric("supervisor_waiting_jobs") == 0, 10, "none waits")
+    wait_slowly(lambda: one.metric("supervisor_waiting_jobs") == 0, 10, "none waits")
     assert steps() == {
         ("step", "done"): 2 * 4 + 1, ("step", "failed"): 2,
         ("transaction", "done"): 2, ("transaction", "failed"): 2,

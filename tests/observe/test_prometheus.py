@@ -122,8 +122,9 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
     )  # fmt: skip
     db.execute("select supervisor.set_queue('orders', 50, 1000)")
     trouble = Trouble(db, one)
-    trouble.start()
     with Prometheus(one.health_port, RULES) as prometheus:
+        wait_until(lambda: prometheus.query("up"), 60, "the first scrape, some seconds after the start")
+        trouble.start()
         pending = {left_of_the_comparison(rule["expr"]): f"alert {rule['alert']}" for rule in alerts()}
         for one_panel in panels():
             for target in one_panel["targets"]:

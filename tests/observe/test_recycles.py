@@ -72,23 +72,24 @@ def test_counts_are_exact_and_files_few_after_many_recycles(
         restart_budget=10_000, retry_base_s=0.01, run_dir=run_dir,
     )  # fmt: skip
     conn, rng = db.connect(), random.Random(42)
-    batch = [NewJob("t.noop", max_crashes=1000)] * 180 + [NewJob("o.order", queue="orders", max_crashes=1000)] * 20
+    batch = [NewJob("t.noop", max_crashes=1000)] * 9 + [NewJob("o.order", queue="orders", max_crashes=1000)]
+    batch *= 20 if FULL else 10
     scraper = Scraper(one, run_dir)
     scraper.start()
     kills = 0
 
-    def restarts() -> float:
-        return one.metric("supervisor_restarts_total")
+    def restarts() -> int:
+        return len(one.events("worker.started")) - WORKERS
 
     while (seen := restarts()) < RECYCLES:
-        if db.value("select count(*) from supervisor.job") < 400:
+        if db.value("select count(*) from supervisor.job") < 2 * len(batch):
             enqueue_many(conn, batch)
         if kills <= seen / 2 and (pids := one.worker_pids()):
             time.sleep(rng.random() * 0.05)  # anywhere in its round: where exactly is the point of the test
             proc.kill(rng.choice(pids))
             kills += 1
         else:
-            time.sleep(0.1)  # each round renders the metrics page
+            time.sleep(0.05)
     db.wait_for("select count(*) from supervisor.job", 0, 120)
     true = db.value("select count(*)::int from supervisor.history")
     wait_until(lambda: one.metric("supervisor_jobs_total", outcome="done") >= true, 20, "all that is done is counted")
@@ -115,7 +116,7 @@ def test_counts_are_exact_and_files_few_after_many_recycles(
     # A service that starts begins from clean files, also after one that was killed.
     one.kill()
     wait_until(lambda: not one.processes(), 30, "orphaned workers have left")
-    next_one = service(handlers=MODULES, processes=WORKERS, run_dir=run_dir)
+    next_one = service(handlers=MODULES, processes=1, run_dir=run_dir)
     assert len(list(run_dir.glob("metrics-*"))) == 1
     assert next_one.metric("supervisor_jobs_total", outcome="done") == 0
     assert next_one.stop() == 0

@@ -16,6 +16,7 @@ from tests.support.database import Database
 from tests.support.relay import Role
 from tests.support.servers import Server
 from tests.support.sizes import FULL
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Starter = Callable[..., Role]
@@ -85,7 +86,7 @@ async def test_a_relay_that_cannot_read_the_outbox_is_not_ready(
     wait_until(lambda: relay.ready() == (True, []), 20, "the relay is ready")
     holder = db.connect(autocommit=False)
     holder.execute("lock table supervisor.outbox in access exclusive mode")
-    wait_until(lambda: "the outbox has not been read" in "".join(relay.ready()[1]), 60, "it says so")
+    wait_slowly(lambda: "the outbox has not been read" in "".join(relay.ready()[1]), 60, "it says so")
     assert relay.page("/livez")[0] == 200
     assert values(relay.page("/metrics")[1])['supervisor_part_trying_seconds{part="look"}'] > 15
     holder.rollback()
@@ -164,7 +165,7 @@ async def test_a_broker_that_hangs_is_seen_while_nothing_goes_or_comes(
     broker.freeze()
     try:
         for one in roles:
-            wait_until(partial(ready, one, NO_BROKER), 45, "it says that the broker is away")
+            wait_slowly(partial(ready, one, NO_BROKER), 45, "it says that the broker is away")
     finally:
         broker.thaw()
     for one in roles:
