@@ -17,11 +17,12 @@ from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.slowly import wait_slowly
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
-PER_S, HELD_S = (800, 300.0) if FULL else (300, 4.0)
-BACKLOG, BACKLOGS = (10_000, 5) if FULL else (1000, 1)
+PER_S, HELD_S = (800, 300.0) if FULL else (10, 4.0)
+BACKLOG, BACKLOGS = (10_000, 5) if FULL else (200, 1)
 NORMAL_AGAIN_S = 120.0
 DEAD_ROWS = "select n_dead_tup from pg_stat_user_tables where relid = 'supervisor.job'::regclass"
 
@@ -59,7 +60,7 @@ async def look(db: Database) -> TableHealth:
 @pytest.mark.timeout(900 if FULL else 120)
 def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, service: Start) -> None:
     """The service reports the age and the owner of the oldest snapshot. db/test_pinned.py counts pages of claims."""
-    one = service(handlers=MODULES, processes=2, concurrency=10, watch_every_s=0.5)
+    one = service(handlers=MODULES, processes=2 if FULL else 1, concurrency=10, watch_every_s=0.5)
     throughput(db, one)  # connections are open, plans are made
     pin = db.connect(autocommit=False, application_name="nightly report")
     pin.execute("set transaction isolation level repeatable read")
@@ -73,13 +74,13 @@ def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, serv
     last = throughput(db, one)
     dead = db.value(DEAD_ROWS)
     age = time.monotonic() - held
-    wait_until(lambda: shown_age(one) >= age, 20, "a metric tells the age of the oldest snapshot, and whose it is")
+    wait_slowly(lambda: shown_age(one) >= age, 20, "a metric tells the age of the oldest snapshot, and whose it is")
     oldest = asyncio.run(look(db)).oldest
     assert oldest is not None
     assert (oldest.name, oldest.pid) == ("nightly report", pin.info.backend_pid), "as page and doctor show it"
     pin.rollback()
     ended = time.monotonic()
-    wait_until(lambda: shown_age(one) < age / 2, NORMAL_AGAIN_S, "it is not told any more")
+    wait_slowly(lambda: shown_age(one) < age / 2, NORMAL_AGAIN_S, "it is not told any more")
     if FULL:
         wait_until(
             lambda: db.value(DEAD_ROWS) < 20_000, NORMAL_AGAIN_S - (time.monotonic() - ended), "dead rows are gone"

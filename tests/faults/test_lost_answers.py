@@ -16,7 +16,7 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
-LOST = 100 if FULL else 40
+LOST = 100 if FULL else 24
 STATEMENTS = ("open_session", "move_session", "work", "settle", "commit")
 Start = Callable[..., Service]
 

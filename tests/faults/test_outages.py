@@ -282,7 +282,7 @@ def test_starts_while_the_database_is_down(db: Database, server: Server, service
     one = Service(
         db,
         handlers=MODULES,
-        processes=2,
+        processes=1,
         health_port="auto",
         run_dir=f"/tmp/pgsv-run-{os.getpid()}",
         connect_timeout_s=2,

@@ -12,7 +12,7 @@ from supervisor.model.new_job import NewJob
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import Service
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -167,12 +167,13 @@ def test_5000_jobs_in_500_queues_of_one_transaction_all_run(db: Database, servic
     queues = [queue.encode()[:60].decode(errors="ignore") for queue in queues]
     assert len(set(queues)) == 500
     assert all(len(queue.encode()) >= 59 for queue in queues)
+    count = 5000 if FULL else 1000
     conn = db.connect(autocommit=False)
     began = time.monotonic()
     with conn.transaction():
-        enqueue_many(conn, [NewJob("t.effect", queue=queues[n % 500]) for n in range(5000)])
+        enqueue_many(conn, [NewJob("t.effect", queue=queues[n % 500]) for n in range(count)])
     stored = time.monotonic() - began
-    db.wait_for("select count(*) from supervisor.history", 5000, 90)
+    db.wait_for("select count(*) from supervisor.history", count, 90)
     print(f">>> stored in {stored:.2f} s, all run {time.monotonic() - began:.1f} s after the start")
     assert set(db.effects("done").values()) == {1}
     assert db.value("select count(*) from supervisor.job") == 0

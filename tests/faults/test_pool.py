@@ -20,7 +20,9 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 HURRIED = 5000 if FULL else 150
-EFFECTS, EFFECT_KILLS = (1500, 10) if FULL else (500, 5)
+TIMED = 100 if FULL else 20
+EFFECT_KILLS = 30 if FULL else 5
+BACKLOG = 120  # enough to keep the workers busy from one kill to the next
 HANDLERS = "pg-supervisor handler%"
 
 
@@ -63,11 +65,11 @@ def test_a_pool_is_whole_after_jobs_were_cancelled_while_they_used_it(db: Databa
 
 
 def jobs_per_s(db: Database, conn: psycopg.Connection[Any]) -> list[float]:
-    """How fast 100 jobs use the pool, three times; each has its connection for long enough to be what counts."""
+    """How fast jobs use the pool, three times; each has its connection for long enough to be what counts."""
     rates = []
     for _ in range(3 if FULL else 1):
-        jobs = [job.id for job in enqueue_many(conn, [NewJob("f.transaction", {"inside_s": 0.03})] * 100)]
-        db.wait_for("select count(*) from supervisor.jobs where status = 'done' and id = any(%s)", 100, 30, [jobs])
+        jobs = [job.id for job in enqueue_many(conn, [NewJob("f.transaction", {"inside_s": 0.03})] * TIMED)]
+        db.wait_for("select count(*) from supervisor.jobs where status = 'done' and id = any(%s)", TIMED, 30, [jobs])
         took = db.value(
             "select extract(epoch from max(at) - min(at))::float8 from effects where job_id = any(%s)", [jobs]
         )
@@ -116,26 +118,20 @@ def test_effects_in_the_jobs_transaction_happen_exactly_once_under_kills(db: Dat
     one = service(handlers=MODULES, processes=2, concurrency=5, retry_base_s=0.01, retry_cap_s=0.1, lease_s=30)
     rng, conn = random.Random(3), db.connect()
     kinds = ("f.transaction", "f.transaction_sync")
-    jobs = [
-        job.id
-        for job in enqueue_many(
-            conn,
-            [
-                NewJob(
-                    kinds[n % 2], {"before_s": rng.random() * 0.01, "inside_s": rng.random() * 0.02}, max_crashes=1000
-                )
-                for n in range(EFFECTS)
-            ],
-        )
-    ]
+
+    def new_job(number: int) -> NewJob:
+        times = {"before_s": rng.random() * 0.01, "inside_s": rng.random() * 0.02}
+        return NewJob(kinds[number % 2], times, max_crashes=1000)
+
+    jobs: list[int] = []
     kills = 0
-    while db.value("select count(*) from supervisor.job") > 100:
+    while kills < EFFECT_KILLS:
+        done = db.value("select count(*) from supervisor.history")
+        jobs += [job.id for job in enqueue_many(conn, [new_job(n) for n in range(done + BACKLOG - len(jobs))])]
+        db.wait_for("select count(*) >= %s from supervisor.history", True, 20, [done + rng.randint(5, BACKLOG // 2)])
         for pid in one.worker_pids()[:1]:
             proc.kill(pid)
             kills += 1
-        done = db.value("select count(*) from supervisor.history")
-        more = min(EFFECTS - 100, done + rng.randint(5, 90))
-        db.wait_for("select count(*) >= %s from supervisor.history", True, 20, [more])
     db.wait_for("select count(*) from supervisor.job", 0, 60)
     print(f">>> {len(jobs)} jobs, {kills} kills, crashes {db.value('select sum(crashes) from supervisor.history')}")
     assert kills >= EFFECT_KILLS

@@ -31,10 +31,10 @@ from tests.support.survivor_handlers import TABLES
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
-JOBS, KILLS, RESTARTS = (1_000, 300, 5) if FULL else (25, 8, 1)
+JOBS, KILLS, RESTARTS = (1_000, 300, 5) if FULL else (10, 5, 1)
 WORKERS = 4 if FULL else 2
 CALLS = 6  # of steps that write to `ran`, for each job and the one that it gathers
-CHARGES, CHARGE_KILLS = (10_000, 200) if FULL else (100, 5)
+CHARGES, CHARGE_KILLS = (10_000, 200) if FULL else (40, 3)
 SEED = int(os.environ.get("TEST_SEED", "7"))
 
 

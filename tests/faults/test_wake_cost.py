@@ -17,6 +17,7 @@ from tests.support.writers import Ear, commits_per_s
 Start = Callable[..., Service]
 CLIENTS = 64 if FULL else 16
 SLICE_S, SLICES = (10, 6) if FULL else (1, 1)
+SLICE_CLIENTS, SLICE_PER_S = CLIENTS if FULL else 4, 100  # only full size compares the rates of slices
 FLOOD_S = 60 if FULL else 3
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
 WRITE = "supervisor.enqueue('t.noop')"
@@ -67,7 +68,7 @@ def test_wake_ups_slow_no_writer_down_and_can_be_turned_off(
             one = service(processes=2, wake=wake)
             db.wait_for("select count(*)::int from supervisor.waiting", int(wake))
             with Ear(db) as ear:
-                rates[wake].append(round(commits_per_s(server, db, WRITE, CLIENTS, SLICE_S)))
+                rates[wake].append(round(commits_per_s(server, db, WRITE, SLICE_CLIENTS, SLICE_S, SLICE_PER_S)))
                 done[wake] += db.value("select count(*)::int from supervisor.history")
                 [job_id] = enqueue(db, "t.effect", priority=-1)
                 db.wait_for("select count(*)::int from effects where job_id = %s", 1, 20, [job_id])

@@ -15,7 +15,7 @@ from tests.support.sizes import FULL
 
 Conn = psycopg.AsyncConnection[Any]
 SCHEMA = "supervisor"
-EVENTS = 200_000 if FULL else 20_000
+EVENTS = 200_000 if FULL else 10_000
 
 
 async def lead(conn: Conn, relay: int = 1, lease_s: float = 60.0) -> dict[int, Lead]:

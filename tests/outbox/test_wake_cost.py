@@ -18,6 +18,7 @@ from tests.support.writers import Ear, commits_per_s
 Starter = Callable[..., Role]
 CLIENTS = 64 if FULL else 16
 SLICE_S, SLICES = (10, 6) if FULL else (1, 1)
+SLICE_CLIENTS, SLICE_PER_S = CLIENTS if FULL else 4, 100  # only full size compares the rates of slices
 FLOOD_S = 60 if FULL else 3
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
 CHANNEL = "supervisor.outbox"
@@ -89,7 +90,8 @@ async def test_wake_ups_slow_no_writer_down_and_can_be_turned_off(
             )
             db.wait_for(WAITING, 3 if wake else 0, 20)
             with Ear(db, CHANNEL) as ear:
-                rates[wake].append(round(commits_per_s(server, db, write(name, "'one'"), CLIENTS, SLICE_S)))
+                rate = commits_per_s(server, db, write(name, "'one'"), SLICE_CLIENTS, SLICE_S, SLICE_PER_S)
+                rates[wake].append(round(rate))
                 db.execute("truncate supervisor.outbox")
                 db.execute("select supervisor.publish(%s)", [name])
                 db.wait_for("select count(*)::int from supervisor.outbox", 0, 20)

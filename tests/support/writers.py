@@ -51,16 +51,19 @@ class Ear(threading.Thread):
             second += 1
 
 
-def commits_per_s(server: Server, db: Database, call: str, clients: int, seconds: int) -> float:
+def commits_per_s(
+    server: Server, db: Database, call: str, clients: int, seconds: int, per_s: int = FLOOD_PER_S
+) -> float:
     """Run pgbench. Each transaction inserts a row into `orders` and evaluates the SQL expression *call*.
 
     At full size the clients send one statement after the other, as fast as they can, like an application.
+    At the default size they commit *per_s* times a second in all.
     """
     if FULL:
         write, pace = f"begin; insert into orders default values; select {call}; commit;", []
     else:
         write = f"with added as (insert into orders default values) select {call};"
-        pace = ["--rate", str(FLOOD_PER_S), "--protocol", "prepared"]
+        pace = ["--rate", str(per_s), "--protocol", "prepared"]
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
         script.write(write)
         script.flush()
