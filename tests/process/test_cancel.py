@@ -12,11 +12,12 @@ from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, job
 from tests.support.service import Service
-from tests.support.sizes import within
+from tests.support.sizes import FULL, within
 
 Start = Callable[..., Service]
 
 MANY = 10_000
+RETRIED = MANY if FULL else 2_100  # a command takes 1,000 jobs at a time
 GRACE_S = 1.0
 
 
@@ -124,12 +125,13 @@ def test_ten_thousand_by_filter_queued_and_running(cli: Cli, db: Database, servi
     assert took < 60
     assert one.events("worker.exited") == []
 
+    db.execute("delete from supervisor.dead_letter where id = any(%s)", [[*running, *queued][RETRIED:]])
     back = cli("jobs", "retry", "--status", "cancelled", "--kind", "t.sleep", "--yes", "--json").document
-    assert back["retried"] == MANY
+    assert back["retried"] == RETRIED
     assert set(db.value("select array_agg(id) from supervisor.jobs where kind = 't.noop'")) == set(others)
     conn = db.connect()
-    assert sum(cancel_jobs(conn, kind="t.sleep", dry_run=True)) == MANY
-    assert sum(cancel_jobs(conn, kind="t.sleep")) == MANY
+    assert sum(cancel_jobs(conn, kind="t.sleep", dry_run=True)) == RETRIED
+    assert sum(cancel_jobs(conn, kind="t.sleep")) == RETRIED
     assert set(queued).isdisjoint(db.effects("done"))
 
 

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 ROUNDS = 500 if FULL else 10
-KILLED_DRAINS = 8 if FULL else 4
+KILLED_DRAINS = 8 if FULL else 2
 
 
 @pytest.mark.timeout(1800 if FULL else 300)

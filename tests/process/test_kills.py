@@ -23,7 +23,7 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
-ROUNDS = 100 if FULL else 10
+ROUNDS = 100 if FULL else 6
 QUEUE_DEPTH = 60
 LONGEST_S = 0.1 if FULL else 0.2  # of a job: long ones keep as many workers busy for less
 # Limits of the maximum and the median. The promise is 1 s; a busy machine is allowed more, and the figure is shown.

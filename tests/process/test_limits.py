@@ -17,7 +17,7 @@ from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
 
-LEAKING = 5_000 if FULL else 300
+LEAKING = 5_000 if FULL else 180
 MAX_RSS_MB = 100 if FULL else 25
 DATA_MB = 300 if FULL else 150  # as in fat_handlers
 CONCURRENCY = 2

@@ -13,6 +13,7 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
+CRASHES = 12 if FULL else 9  # without the cap, the last two pauses of the crash loop would be above it
 
 
 def test_recycling_costs_no_job_and_happens_one_worker_at_a_time(db: Database, service: Start) -> None:
@@ -57,10 +58,10 @@ def test_a_job_that_ignores_its_timeout_is_killed_and_charged_alone(
 
 def test_a_crash_loop_backs_off_and_the_service_stays(db: Database, service: Start) -> None:
     """Beyond the budget each restart waits longer, up to the cap; other jobs are done in between."""
-    bad = enqueue(db, "t.exit", max_crashes=1, count=12)
+    bad = enqueue(db, "t.exit", max_crashes=1, count=CRASHES)
     one = service(processes=1, concurrency=1, restart_budget=3, restart_backoff_s=0.05, restart_backoff_cap_s=0.4)
-    db.wait_for("select count(*)::int from supervisor.dead_letter", 12, 30)
-    delays = [event["restart_in_s"] for event in one.events("worker.exited")][:12]
+    db.wait_for("select count(*)::int from supervisor.dead_letter", CRASHES, 30)
+    delays = [event["restart_in_s"] for event in one.events("worker.exited")][:CRASHES]
     assert delays[:3] == [0, 0, 0]
     assert all(delay > 0 for delay in delays[3:])
     assert max(delays) <= 0.4 * 1.25 + 0.01

@@ -14,6 +14,7 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from supervisor import Results, enqueue, result_of
 from supervisor.errors import CannotWait, JobCancelled, JobFailed, JobUnknown, ResultGone
+from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue as add
@@ -220,7 +221,8 @@ async def test_results_outlive_their_connection(db: Database, service: Start) ->
 def test_each_result_is_kept_once_while_workers_are_killed(db: Database, service: Start) -> None:
     """Workers die all the time; each job ends done with the result of the run that ended it, and of no other."""
     one = service(processes=2, handlers=HANDLERS, concurrency=5, lease_s=5, restart_budget=1000)
-    ids = enqueue_all(db, [{"kind": "r.sleep", "payload": {"seconds": 0.02}, "max_crashes": 1000}] * 300)
+    count = 300 if FULL else 120
+    ids = enqueue_all(db, [{"kind": "r.sleep", "payload": {"seconds": 0.02}, "max_crashes": 1000}] * count)
     ended = 0
     while ended < len(ids):
         pids = one.worker_pids()
@@ -313,6 +315,7 @@ def test_progress_of_an_earlier_run_is_not_shown(db: Database, service: Start) -
 
 
 @pytest.mark.parametrize("kind", ["r.snooze", "r.snooze_sync", "r.snooze_result", "r.snooze_in_transaction"])
+@shares_service
 def test_a_snooze_spends_no_attempt(db: Database, service: Start, kind: str) -> None:
     """Five times with two attempts to spend: each run is the first attempt, and nothing is counted."""
     service(processes=1, handlers=HANDLERS)

@@ -5,6 +5,7 @@ import signal
 import statistics
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -26,7 +27,7 @@ PROMPT_S = within(0.25, busy_s=2.0)  # polls are a minute apart
 
 @pytest.mark.timeout(900 if FULL else 180)
 def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
-    db: Database, service: Start, report: Callable[[str], None]
+    db: Database, service: Start, report: Callable[[str], None], tmp_path: Path
 ) -> None:
     """B03: one of 4 workers is stopped while thousands of small transactions notify. Then it goes on."""
     one = service(processes=4, concurrency=10, prefetch=10, health_port="auto")
@@ -42,10 +43,12 @@ def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
         drained_s = time.monotonic() - began
 
         # These are more jobs than three workers can hold, so the fourth takes some as soon as it can.
-        long = enqueue(db, "t.sleep", {"seconds": 0.5}, count=300)
+        end = tmp_path / "end"
+        long = enqueue(db, "t.wait", {"file": str(end)}, count=80)
         goes_on = db.value("select clock_timestamp()")
         os.kill(stopped, signal.SIGCONT)
         db.wait_for("select count(*) > 0 from effects where pid = %s", True, 20, [stopped])
+        end.touch()
     back_s = db.value("select extract(epoch from min(at) - %s)::float8 from effects where pid = %s", [goes_on, stopped])
     wait_done(db, WAKES + len(long), 60)
     report(
