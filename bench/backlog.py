@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench.drain import at_once
-from bench.emptying import SETTINGS, Case, add, compared, emptied, rate_rows, settle
+from bench.emptying import BEYOND, SETTINGS, Case, add, compared, emptied, rate_rows, settle
 from bench.ground import in_turns, opened, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
@@ -48,8 +48,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
         def one(name: str, number: int) -> float:
             if name == short:
-                # Add some extra jobs, because those that the service holds when it stops are not counted.
-                add(empty, options.jobs + 2_000)
+                add(empty, options.jobs + BEYOND)
                 settle(empty)  # like the long queues, because new rows cost their first reader more
             return emptied(cases[name], options.jobs)
 

@@ -139,7 +139,8 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
         rounds = in_turns(list(measure), options.rounds, one)
         with ground.database("parts") as url:
-            made_of = parts.measure(url, min(_PARTS_OF, jobs), _PARTS_ROUNDS)
+            batches = min(_PARTS_ROUNDS, 1 + jobs // 100)  # fewer only in a tiny run
+            made_of = parts.measure(url, min(_PARTS_OF, jobs), batches)
         return _report(ground, rounds, made_of, {**settings, "jobs": jobs}, others, say)
 
 

@@ -20,6 +20,7 @@ NOTE: Final = "x" * 100
 _DEADLINE_S: Final = 180.0
 _STEP: Final = 1_000_000  # a statement's rows are kept for its trigger until its end
 SETTINGS: Final = {"concurrency": 10}
+BEYOND: Final = 2_000  # extra jobs, because those that a service holds when it stops are not counted
 
 
 @dataclass(frozen=True, slots=True)

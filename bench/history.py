@@ -11,7 +11,7 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import Case, add, compared, emptied, rate_rows, settle
+from bench.emptying import BEYOND, Case, add, compared, emptied, rate_rows, settle
 from bench.ground import in_turns, opened, server_options
 from bench.jobs import noop
 from bench.report import Chart, Report, Say, Shown, Table
@@ -49,7 +49,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         cases = {short: Case(short, empty, settings), long: Case(long, full, settings)}
 
         def one(name: str, number: int) -> float:
-            add(cases[name].url, options.jobs + 2_000)
+            add(cases[name].url, options.jobs + BEYOND)
             return emptied(cases[name], options.jobs)
 
         rates = in_turns([short, long], options.rounds, one)

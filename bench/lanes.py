@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench import job_cost
-from bench.emptying import Case, add, compared, emptied, rate_rows
+from bench.emptying import BEYOND, Case, add, compared, emptied, rate_rows
 from bench.ground import in_turns, opened, server_options
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary
@@ -46,7 +46,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
         def one(name: str, number: int) -> float:
             queues, priorities, scattered = spread[name]
-            add(cases[name].url, jobs + 2_000, queues=queues, priorities=priorities, scattered=scattered)
+            add(cases[name].url, jobs + BEYOND, queues=queues, priorities=priorities, scattered=scattered)
             return emptied(cases[name], jobs)
 
         rates = in_turns(list(spread), options.rounds, one)

@@ -20,7 +20,7 @@ from typing import Any, Final
 import psycopg
 
 from bench.drain import at_once
-from bench.emptying import SETTINGS, Case, add, emptied
+from bench.emptying import BEYOND, SETTINGS, Case, add, emptied
 from bench.ground import Ground, opened, row, server_options, until
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
@@ -33,7 +33,6 @@ _STEP: Final = 50_000
 _STAGES: Final = (0, 50_000, 200_000, 1_000_000)
 _BATCH: Final = 10
 _TIMES: Final = 3  # the first figure and the last are medians of this many measurements
-_BEYOND: Final = 2_000  # extra jobs, because those that a service holds when it stops are not counted
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -66,7 +65,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             for _ in range(_TIMES if stage == stages[-1] else 1):
                 rates.append(_window(url, window, settings))
                 _run_through(url, watch, 0, settings)
-                done += window + _BEYOND
+                done += window + BEYOND
             groups = [_claims(url, watch, max(20, options.probes // _TIMES)) for _ in range(_TIMES)]
             p50, p99 = (statistics.median(some) for some in zip(*groups, strict=True))
             rate = statistics.median(rates)
@@ -116,7 +115,7 @@ def _start(ground: Ground, window: int, settings: dict[str, int]) -> float:
 
 
 def _window(url: str, window: int, settings: dict[str, int]) -> float:
-    add(url, window + _BEYOND)
+    add(url, window + BEYOND)
     return emptied(Case("pinned", url, settings), window)
 
 

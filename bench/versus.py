@@ -39,6 +39,7 @@ def main() -> None:
     parser.add_argument("--only", choices=_JOBS, action="append", help="run only this bench")
     parser.add_argument("--rounds", type=int, default=30, metavar="N", help="rounds of each (default: %(default)s)")
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: depends on the bench)")
+    parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
     options = parser.parse_args()
     if options.rounds < 2:
         parser.error("--rounds must be at least 2")
@@ -46,7 +47,7 @@ def main() -> None:
         trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: ROOT}
         runners = {name: stack.enter_context(_runner(tree)) for name, tree in trees.items()}
         for bench in options.only or _JOBS:
-            request = f"{bench} {options.jobs or _JOBS[bench]}"
+            request = f"{bench} {options.jobs or _JOBS[bench]} {options.processes}"
             found = in_turns(list(trees), options.rounds, partial(_ask, runners, request))
             base = found[options.commits[0]]
             for figure in base[0]:
@@ -98,18 +99,17 @@ def _ask(runners: dict[str, subprocess.Popen[str]], request: str, name: str, num
 def _serve() -> None:
     with opened(argparse.Namespace(dir=None), _note) as ground:
         for request in sys.stdin:
-            bench, jobs = request.split()
-            print(json.dumps(_round(ground, bench, int(jobs))), flush=True)
+            bench, jobs, processes = request.split()
+            print(json.dumps(_round(ground, bench, int(jobs), int(processes))), flush=True)
 
 
-def _round(ground: Ground, bench: str, jobs: int) -> dict[str, float]:
+def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, float]:
     if bench == "drain":
-        return {
-            "drain, jobs/s": _service_round(drain)(ground, jobs, {"processes": 4, "concurrency": 10}, True, "v").rate
-        }
+        settings = {"processes": processes, "concurrency": 10}
+        return {"drain, jobs/s": _service_round(drain)(ground, jobs, settings, True, "v").rate}
     producer = install(PEERS["service"], _note)
     if bench == "latency":
-        return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, 4, "v").p50}
+        return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, processes, "v").p50}
     single, bulk = enqueue._alone(ground, producer, jobs, 5 * jobs, "v")
     return {"enqueue, single/s": single, "enqueue, bulk/s": bulk}
 

@@ -10,7 +10,6 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -47,15 +46,26 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "sync": ("--jobs 200 --rounds 1 --processes 1 --concurrency 2", {"sync"}),
     "shutdown": ("--rounds 1 --processes 1", {"shutdown"}),
 }
+# At the default size, these options replace those above.
+SMALLER = {
+    "idle": "--seconds 0.5 --settle 0.2",
+    "lab": "--processes 1",
+    "pinned": "--jobs 1500",
+}
+# These benches run flat out for a fixed time. They mostly wait if each commit takes so many microseconds.
+COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
+    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "history", "lanes", "pinned")},
+    "bench.calls._ROUNDS": 1,
+    "bench.calls._WARM": 5,
     "bench.care._OLD_ROWS": 500,
     "bench.job_cost._WARM_JOBS": 100,
     "bench.lab._WARM": 100,
-    "bench.pinned._BEYOND": 100,
     "bench.pinned._TIMES": 2,
-    "bench.sustained._ADDED": 4_000,
-    "bench.sustained._QUEUED": 12_000,
+    "bench.sustained._ADDED": 1_000,
+    "bench.sustained._QUEUED": 3_000,
+    "bench.sustained.SETTINGS": {"concurrency": 10, "prefetch": 10},
 }
 
 
@@ -73,7 +83,7 @@ def bench_server() -> Iterator[BenchServer]:
 @pytest.fixture
 def bench(
     bench_server: BenchServer, place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> Iterator[Callable[[str, str], dict[str, Any]]]:
+) -> Iterator[Callable[..., str]]:
     """Run the command in this process, so that all benches share one server and one import of matplotlib."""
     from bench.__main__ import main
 
@@ -83,20 +93,30 @@ def bench(
     for name, value in ({} if FULL else SMALL_CONSTANTS).items():
         monkeypatch.setattr(name, value)
 
-    def run(name: str, size: str) -> dict[str, Any]:
-        monkeypatch.setattr(sys, "argv", ["bench", name, "--json", *size.split(), "--chart", str(place / "chart.svg")])
+    def run(*words: object) -> str:
+        monkeypatch.setattr(sys, "argv", ["bench", *map(str, words)])
         assert main() == 0
-        return json.loads(capsys.readouterr().out)
+        return capsys.readouterr().out
 
     on_sigterm = signal.getsignal(signal.SIGTERM)
     yield run
     signal.signal(signal.SIGTERM, on_sigterm)
+    configure(bench_server, "reset all")  # the bench idle, for one, makes it log every statement
+
+
+def configure(server: BenchServer, *changes: str) -> None:
+    for change in changes:
+        server.execute(f"alter system {change}")
+    server.execute("select pg_reload_conf()")
 
 
 @pytest.mark.parametrize("name", SMALL)
-def test_a_bench_runs_to_its_end(name: str, bench: Callable[[str, str], dict[str, Any]], place: Path) -> None:
+def test_a_bench_runs_to_its_end(name: str, bench: Callable[..., str], bench_server: BenchServer, place: Path) -> None:
     size, keys = SMALL[name]
-    found = bench(name, size)
+    if not FULL:
+        size += f" {SMALLER.get(name, '')}"
+        configure(bench_server, "set commit_siblings = 0", f"set commit_delay = {COMMIT_DELAY_US.get(name, 0)}")
+    found = json.loads(bench(name, "--json", *size.split(), "--chart", place / "chart.svg"))
 
     assert found["bench"] == name
     assert found["line"].lower().startswith(f"{name}: ")
@@ -116,16 +136,18 @@ def test_every_bench_has_a_test() -> None:
     assert BENCHES.keys() == SMALL.keys() | {"drain", "crash", "outbox"}, "those three: tests/e2e/test_bench.py"
 
 
-def test_the_suite_makes_the_page_of_what_it_measured(place: Path) -> None:
+def test_the_suite_makes_the_page_of_what_it_measured(
+    bench: Callable[..., str], bench_server: BenchServer, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The first bench has a server of its own. At the default size, the other two share one.
+    own = iter([True, FULL, FULL])
+    shared = contextlib.nullcontext(bench_server)
+    monkeypatch.setattr("bench.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared)
     page, readme = place / "page.md", place / "README.md"
     readme.write_text(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: old\n  old figures\n{END}\nafter\n")
     page.write_text("# Benchmarks\n\n## drain\n\n| kept | **no** |\n\nkept\n\n## lab\n\nold figures\n")
-    done = warm.run(
-        [sys.executable, "-m", "bench", "all", "--small", "--only", "lab,shutdown,idle", "--peers", "none",
-         "--out", str(page), "--readme", str(readme), "--figures", str(place / "figures.json")],
-        cwd=ROOT, env={**os.environ, "TMPDIR": str(place)}, text=True, timeout=100,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
+    files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
+    bench("all", "--small", "--only", "lab,shutdown,idle", "--peers", "none", *files)
     text = page.read_text()
     assert list(place.glob("bench-*")) == [], "the files of its servers and services are gone"
     assert "{{" not in text
