@@ -16,7 +16,7 @@ from bench.ports import free_port
 from supervisor.runtime import exit_codes
 from supervisor.runtime.package import extra_command
 from tests.support.database import Database
-from tests.support.packages import ROOT, NewUser, repository, run, wheel
+from tests.support.packages import ROOT, NewUser, lend_bytecode, repository, run, wheel
 from tests.support.sizes import FULL
 
 INSTALL: Final = {
@@ -43,6 +43,7 @@ def test_an_installation_is_whole_and_gets_extras_without_its_source(
     )
     user.types(f"{INSTALL[tool]} '{given}'")
     shutil.rmtree(download)
+    lend_bytecode(Path(user.env["HOME"], ".local/bin/supervisor").resolve().parents[1])
 
     def follow_the_remedy_of(command: str) -> None:
         user.types(user.types(command, code=exit_codes.CONFIG).stderr.rpartition(" run ")[2])

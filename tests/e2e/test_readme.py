@@ -30,6 +30,8 @@ def test_a_new_user_sees_a_job_run_and_adds_one_from_code(source: str, tmp_path:
         repository(user.directory)
     else:
         first = first.replace("'.[", f"'{wheel()}[")
+    if not FULL:
+        user.narrow_index(f"{wheel()}[embedded]")
     (user.directory / "welcome.py").write_text(welcome)
     (user.directory / "signup.py").write_text(signup)
 

@@ -1,15 +1,20 @@
 """This tree as users get it: as a wheel or a git repository, and installed where nothing else is."""
 
+import importlib.util
 import os
 import shutil
+import struct
 import subprocess
 import sys
+import sysconfig
+import tomllib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from tests.support import once
+from tests.support.sizes import FULL
 
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
@@ -42,7 +47,30 @@ def installed(place: Path, *more: str, python: str = sys.executable) -> Path:
     """Make *place* an environment with the wheel and *more*. Returns the directory of its programs."""
     run(TOOLS / "uv", "venv", "--no-project", "--python", python, place)
     run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", CONSTRAINTS, wheel(), *more)
+    lend_bytecode(place)
     return place / "bin"
+
+
+def lend_bytecode(environment: Path) -> None:
+    """Give the modules of *environment* the bytecode that this run has for the same sources. Not at full size.
+
+    To compile them takes longer than most programs run. The bytecode names the hash of its source, so Python ignores it
+    if the installed source is another one.
+    """
+    if FULL:
+        return
+    ours = Path(sysconfig.get_path("purelib"))
+    packages = environment / ours.relative_to(sys.prefix)
+    for source in packages.rglob("*.py"):
+        name = source.relative_to(packages)
+        twin = (ROOT if name.parts[0] == "supervisor" else ours) / name
+        with suppress(FileNotFoundError):
+            compiled, found = Path(importlib.util.cache_from_source(twin)).read_bytes(), twin.stat()
+            if compiled[4:16] == struct.pack("<3I", 0, int(found.st_mtime), found.st_size):  # PEP 552: it is current
+                checked = struct.pack("<I8s", 0b11, importlib.util.source_hash(twin.read_bytes()))
+                target = Path(importlib.util.cache_from_source(source))
+                target.parent.mkdir(exist_ok=True)
+                target.write_bytes(compiled[:4] + checked + compiled[16:])
 
 
 class NewUser:
@@ -64,9 +92,20 @@ class NewUser:
             "UV_CONSTRAINT": CONSTRAINTS,
             "PIP_CONSTRAINT": CONSTRAINTS,
             "PIP_COMPILE": "0",  # most modules are never imported
+            "PIP_NO_CACHE_DIR": "1",  # it would end with the home
             "SUPERVISOR_HEALTH_PORT": "auto",  # tests run side by side
             "SUPERVISOR_RUN_DIR": str(place / "run"),
         }
+
+    def narrow_index(self, requirement: str) -> None:
+        """Let pip see only the files that uv selects for *requirement*. Else it spends seconds on 25,000 others."""
+        wanted, page = self.directory.with_name("wanted.txt"), self.directory.with_name("index.html")
+        wanted.write_text(requirement)
+        lock = run(TOOLS / "uv", "pip", "compile", wanted, f"--python={sys.executable}", "--format=pylock.toml",
+                   f"--constraint={CONSTRAINTS}")  # fmt: skip
+        files = [file for package in tomllib.loads(lock)["packages"] for file in package.get("wheels", [])]
+        page.write_text("".join(f'<a href="{file.get("url") or file["path"]}"></a>\n' for file in files))
+        self.env |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(page)}
 
     def types(self, lines: str, *, code: int = 0) -> subprocess.CompletedProcess[str]:
         """Run *lines*, which must end with *code*."""
