@@ -6,6 +6,7 @@ import pytest
 from django.contrib.contenttypes.models import ContentType
 
 from supervisor.rehearsal import rehearse
+from tests.support import warm
 from tests.support.database import Database
 from tests.support.jobs import dead
 
@@ -13,6 +14,7 @@ from tests.support.jobs import dead
 def test_tasks_write_by_the_orm_and_leave_nothing(site: Any, db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.support.project.settings")
     monkeypatch.setenv("EFFECTS_DATABASE_URL", db.conninfo)
+    monkeypatch.setattr("subprocess.Popen", warm.Popen)
     tasks = "tests.support.project.tasks"
     jobs = [
         dead(db, f"{tasks}.create", '{"args": ["new"]}'),

@@ -19,6 +19,7 @@ from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.servers import PASSWORD, ROLE
 from tests.support.service import ROOT, Service
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 CLEAN: Final = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG", "COLUMNS"))}
@@ -54,10 +55,11 @@ class Cli:
     """Runs commands with an environment of its own."""
 
     def __init__(self, run_dir: Path, **env: str) -> None:
+        self.command = COMMAND
         self.env = {**CLEAN, "PYTHONPATH": str(ROOT), "SUPERVISOR_RUN_DIR": str(run_dir), **env}
 
     def __call__(self, *words: str, stdin: str = "", **env: str) -> Ran:
-        done = warm.run([*COMMAND, *words], cwd=ROOT, env={**self.env, **env}, input=stdin, text=True, timeout=60)
+        done = warm.run([*self.command, *words], cwd=ROOT, env={**self.env, **env}, input=stdin, text=True, timeout=60)
         return Ran(done.returncode, done.stdout, done.stderr)
 
 
@@ -455,6 +457,17 @@ BAD_ADDRESSES: Final = {
     "unknown option": "postgresql://u:{coded}@127.0.0.1/x?nosuch=1",
     "pairs, unquoted": "host=127.0.0.1 user=u password={secret}",
 }
+# With an address as a flag, the command starts itself again. Here that second start is a fork, as the first one is.
+FORKING: Final = """
+import os, sys
+from supervisor.cli.app import main
+from tests.support import warm
+from tests.support.warm import forks
+
+forks._keep_template()
+os.execve = lambda _, words, env: sys.exit(warm.Popen(words, env=env).wait())
+main()
+"""
 
 
 @pytest.mark.parametrize("way", ["environment", "file", "flag"])
@@ -466,6 +479,8 @@ def test_no_secret_is_shown(db: Database, bare: Cli, tmp_path: Path, way: str, a
         (tmp_path / "url").write_text(text)
         ran = bare("status", SUPERVISOR_DATABASE_URL_FILE=str(tmp_path / "url"))
     elif way == "flag":
+        if not FULL and address != BAD_ADDRESSES["wrong password"]:
+            bare.command = [sys.executable, "-c", FORKING]
         ran = bare("status", "--database-url", text)
     else:
         ran = bare("status", SUPERVISOR_DATABASE_URL=text)
@@ -577,7 +592,7 @@ def test_without_an_address_commands_work_on_the_embedded_server(bare: Cli, tmp_
             "with server, psycopg.connect(url, autocommit=True) as conn:\n"
             f"    conn.execute('drop schema {schema} cascade')"
         )
-        subprocess.run([sys.executable, "-c", drop], cwd=ROOT, env={**bare.env, **env}, check=True, capture_output=True)
+        warm.run([sys.executable, "-c", drop], cwd=ROOT, env={**bare.env, **env}, check=True)
 
 
 def test_a_run_directory_that_cannot_be_written_is_named(bare: Cli) -> None:

@@ -47,6 +47,7 @@ def blocks(page: str, place: Path) -> dict[str, str]:
 
 def environment(place: Path, **more: str) -> dict[str, str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PYTEST"))}
+    env["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # the reader has none of this project's plugins
     return {**env, "PYTHONPATH": f"{place}:{ROOT}", **more}
 
 
@@ -141,9 +142,9 @@ def test_an_agent_of_pydantic_ai_and_its_approval(db: Database, terminals: Termi
 
 def test_jobs_a_transaction_and_a_sleep(db: Database, tmp_path: Path) -> None:
     blocks("durable.md", tmp_path)
-    done = subprocess.run(
+    done = warm.run(
         [sys.executable, "-c", TWO_WEEKS_LATER, db.conninfo],
-        cwd=tmp_path, env=environment(tmp_path), capture_output=True, text=True, timeout=60,
+        cwd=tmp_path, env=environment(tmp_path), text=True, timeout=60,
     )  # fmt: skip
     assert done.stdout == "[(['label for a book', 'label for a lamp'],)]\ndone []\n", done.stderr
 
@@ -157,10 +158,10 @@ def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: b
     if fault:
         test = tmp_path / "test_deaths.py"
         test.write_text(test.read_text().replace(", find=find_charge", ""))
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
+    done = warm.run(
+        [sys.executable, "-c", "import pytest; pytest.main()", "-q", "-p", "no:cacheprovider"],
         cwd=tmp_path, env=environment(tmp_path, SUPERVISOR_TEST_DATABASE_URL=server.conninfo()),
-        capture_output=True, text=True, timeout=100,
+        text=True, timeout=100,
     )  # fmt: skip
     if not fault:
         assert "2 passed" in done.stdout, done.stdout

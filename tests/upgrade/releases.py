@@ -1,28 +1,26 @@
 """Trees of other releases, each a directory whose `supervisor` is that release and whose `tests` are these.
 
     previous   the published release: its commit, or what TEST_UPGRADE_FROM names
-    older      this package, as version 0.0.9
     renewed    this package, as version 9.0.0, with a function changed and no migration more
     newer      this package, as version 9.1.0, with one migration more, which only adds
 
 A clone without that commit cannot run these tests: they fail, and say how to get it.
 """
 
-import atexit
 import os
 import shutil
 import subprocess
 import sys
 import tarfile
-import tempfile
 from dataclasses import dataclass
-from functools import cache
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 
 import pytest
 
-from tests.support import warm
+from supervisor.db.schema.migrate import known_version
+from tests.support import once, warm
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
 
@@ -73,18 +71,29 @@ class Release:
         )  # fmt: skip
 
 
-@cache
-def _place() -> Path:
-    """Where the trees are until these tests end: each is made once, and imported once (tests/support/warm)."""
-    made = Path(tempfile.mkdtemp(prefix="releases-")).resolve()
-    atexit.register(shutil.rmtree, made, ignore_errors=True)
-    return made
-
-
-@cache
 def previous() -> Release:
     """The package of the published release."""
     commit = os.environ.get("TEST_UPGRADE_FROM") or PUBLISHED
+    return Release(once.made("release-previous", partial(_unpack, commit)), f"commit {commit[:8]}")
+
+
+def renewed() -> Release:
+    """This package with other functions at the same schema version."""
+    root = once.made("release-renewed", partial(_copy, "9.0.0"))
+    return Release(root, "this package as 9.0.0, with a function more")
+
+
+def newer() -> Release:
+    """This package with a migration more."""
+
+    def fill(root: Path) -> None:
+        _copy("9.1.0", root)
+        (root / MIGRATIONS / f"{known_version() + 1:04}_tenants.sql").write_text(_MIGRATION)
+
+    return Release(once.made("release-newer", fill), "this package as 9.1.0, with a migration more")
+
+
+def _unpack(commit: str, root: Path) -> None:
     package = _git("archive", commit, "supervisor")
     if package is None:
         pytest.fail(
@@ -94,41 +103,15 @@ def previous() -> Release:
     edited = _edited_migrations(commit)
     if edited:
         pytest.fail(f"migrations of the published release {commit} were edited or removed: {', '.join(edited)}")
-    root = _place() / "previous"
-    root.mkdir()
     with tarfile.open(fileobj=BytesIO(package)) as archive:
         # The filter is known from Python 3.11.4 on.
         archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
         archive.extractall(root)
     (root / "tests").symlink_to(ROOT / "tests")
-    return Release(root, f"commit {commit[:8]}")
 
 
-@cache
-def older() -> Release:
-    """This package, under an older version."""
-    return Release(_copy(_place() / "older", "0.0.9"), "this package as 0.0.9")
-
-
-@cache
-def renewed() -> Release:
-    """This package with other functions at the same schema version."""
-    root = _copy(_place() / "renewed", "9.0.0")
-    (root / "supervisor/db/schema/functions/999_renewed.sql").write_text(_FUNCTION)
-    return Release(root, "this package as 9.0.0, with a function more")
-
-
-@cache
-def newer() -> Release:
-    """This package with a migration more."""
-    root = _copy(_place() / "newer", "9.1.0")
-    release = Release(root, "this package as 9.1.0, with a migration more")
-    (root / f"supervisor/db/schema/migrations/{release.schema_version + 1:04}_tenants.sql").write_text(_MIGRATION)
-    (root / "supervisor/db/schema/functions/999_renewed.sql").write_text(_FUNCTION)
-    return release
-
-
-def _copy(root: Path, version: str) -> Path:
+def _copy(version: str, root: Path) -> None:
+    """Fill *root* with this package as *version*, with a function more."""
     # The bytecode comes along and stays valid. Only files that another process is still writing are left out.
     shutil.copytree(ROOT / "supervisor", root / "supervisor", ignore=shutil.ignore_patterns("*.pyc.*"))
     (root / "tests").symlink_to(ROOT / "tests")
@@ -137,7 +120,7 @@ def _copy(root: Path, version: str) -> Path:
     changed = text.replace("VERSION: Final = _version()", f'VERSION: Final = "{version}"')
     assert changed != text, "where is the version?"
     file.write_text(changed)
-    return root
+    (root / "supervisor/db/schema/functions/999_renewed.sql").write_text(_FUNCTION)
 
 
 def _edited_migrations(commit: str) -> list[str]:

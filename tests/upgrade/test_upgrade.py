@@ -199,7 +199,7 @@ def test_releases_with_the_same_schema_version_do_not_take_turns_with_their_func
     db: Database, start: Start, tmp_path: Path
 ) -> None:
     """Deploys that each migrate at their start: the newer release's functions stay, the older one runs on them."""
-    new, old = releases.renewed(), releases.older()
+    new, old = releases.renewed(), releases.Release(ROOT, "this tree")
     assert start(db, new).wait_exit(20) == exit_codes.CONFIG, "functions that it may miss"
     assert new.command(db, "migrate").returncode == 0
     before = everything(db)
