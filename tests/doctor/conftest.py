@@ -2,6 +2,9 @@
 
     patient(db)  --ask(...)--> Report  --cure(finding)--> the commands of the remedy, as printed
 
+Questions about one check run only that check, except the first that expects a fault: it runs all, as the command does.
+With TEST_FULL=1 every question runs all checks.
+
 `sound` is a server that would survive a crash, as real ones do; the tests' own servers trade that for speed.
 """
 
@@ -17,13 +20,14 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.doctor import asking
-from supervisor.doctor import Finding, Level, Report, Thresholds, examine
+from supervisor.doctor import CHECKS, Finding, Level, Report, Thresholds, examine, runner
 from supervisor.doctor.report import commands
 from supervisor.settings import Settings
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.service import ROOT
+from tests.support.sizes import FULL
 
 
 @pytest.fixture(autouse=True)
@@ -65,6 +69,7 @@ class Patient:
         self.db = db
         self.address = address or db.conninfo
         self._settings = functools.cache(Settings.load)
+        self._has_shown_a_fault = False
 
     def ask(
         self,
@@ -88,27 +93,39 @@ class Patient:
 
         return asyncio.run(run())
 
+    def _ask_about(self, check: str, **how: Any) -> Report:
+        """Run one check, and the check of the schema, which decides whether others run."""
+        chosen = [one for one in CHECKS if FULL or one.name in (check, "schema")]
+        assert check in [one.name for one in chosen]
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setattr(runner, "CHECKS", chosen)
+            return self.ask(**how)
+
     def finds(self, check: str, level: Level, *words: str, **how: Any) -> Finding:
         """The one finding of that check and level that has all these words."""
-        report = self.ask(**how)
+        if level is Level.OK or self._has_shown_a_fault:
+            report = self._ask_about(check, **how)
+        else:
+            report, self._has_shown_a_fault = self.ask(**how), True
         found = matching(report, check, level, *words)
         assert len(found) == 1, f"{len(found)} findings of {check} ({level}) with {words} in {report.findings}"
         return found[0]
 
     def sees_nothing(self, check: str, level: Level, *words: str, **how: Any) -> None:
-        report = self.ask(**how)
+        report = self._ask_about(check, **how)
         assert matching(report, check, level, *words) == [], report.findings
 
-    def cure(self, finding: Finding) -> None:
-        """Run the commands of the remedy, each as it stands."""
-        given = list(commands(finding.remedy))
-        assert given, f"the remedy has no command: {finding.remedy}"
-        for command in given:
-            if command.startswith("supervisor "):
-                run_command(command, self.db.conninfo)
-            else:
-                with psycopg.connect(self.db.server.superuser_conninfo(self.db.name), autocommit=True) as conn:
-                    conn.execute(command.encode())
+    def cure(self, *findings: Finding) -> None:
+        """Run the commands of each remedy, each as it stands."""
+        with psycopg.connect(self.db.server.superuser_conninfo(self.db.name), autocommit=True) as conn:
+            for finding in findings:
+                given = list(commands(finding.remedy))
+                assert given, f"the remedy has no command: {finding.remedy}"
+                for command in given:
+                    if command.startswith("supervisor "):
+                        run_command(command, self.db.conninfo)
+                    else:
+                        conn.execute(command.encode())
 
     def is_cured_of(self, check: str, level: Level, *words: str, **how: Any) -> Finding:
         """Assert the finding, run its remedy as printed, and assert that the finding is gone."""

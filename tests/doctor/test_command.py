@@ -139,8 +139,7 @@ def test_a_host_whose_clock_is_wrong(db: Database, tmp_path: Path) -> None:
         _, report = document(db.conninfo, "--role reader", **environment(clock))
         [told] = found(report, "clock", "warning")
         assert f"this host's clock is {side} the database's" in told
-    clock.write_text("+0s\n")
-    _, report = document(db.conninfo, "--role reader", **environment(clock))
+    _, report = document(db.conninfo, "--role reader")
     assert found(report, "clock", "ok")
 
 

@@ -20,8 +20,7 @@ def test_tables_that_a_publication_blocks_are_named_and_cured(db: Database, pati
     assert [finding.what.partition(",")[0] for finding in found] == [
         f"publication everything covers table {table}" for table in ("history_default", "outbox")
     ]
-    for finding in found:
-        patient.cure(finding)
+    patient.cure(*found)
     assert refusing(db) == {}
 
 

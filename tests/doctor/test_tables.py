@@ -56,8 +56,7 @@ def test_every_index_that_is_missing_is_made_again_as_printed(patient: Patient) 
         )  # fmt: skip
     found = matching(patient.ask(), "indexes", PROBLEM, "is missing")
     assert len(found) == len(before)
-    for finding in found:
-        patient.cure(finding)
+    patient.cure(*found)
     patient.sees_nothing("indexes", PROBLEM)
     assert definitions(db) == before
 
@@ -193,8 +192,7 @@ def test_a_bloated_index(patient: Patient) -> None:
     db.execute("vacuum (analyze) supervisor.job")
     found = matching(patient.ask(limits=limits), "indexes", WARNING, "are not needed")
     assert {finding.what.split()[1] for finding in found} >= {"job_unique"}
-    for finding in found:
-        patient.cure(finding)
+    patient.cure(*found)
     patient.sees_nothing("indexes", WARNING, "are not needed", limits=limits)
 
 
