@@ -17,6 +17,7 @@ import pytest
 from supervisor.db.embedded import installation
 from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.errors import SettingsInvalid
+from tests.db.clusters import used_before
 from tests.support import proc, warm
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
@@ -44,7 +45,7 @@ def data_dir(open_dir: Path) -> Path:
 @pytest.fixture
 def embedded(data_dir: Path) -> Iterator[EmbeddedPostgres]:
     found = EmbeddedPostgres()
-    found.start(data_dir)
+    found.start(used_before(data_dir))
     yield found
     found.stop()
     wait_until(lambda: not answers(found), 10, "the embedded server is stopped")
@@ -114,7 +115,7 @@ def test_the_last_of_several_processes_stops_it(data_dir: Path) -> None:
 
 def test_a_killed_process_leaves_it_running_and_does_not_count_any_more(data_dir: Path) -> None:
     """Workers must be able to finish their jobs after the parent was killed."""
-    killed = other(data_dir)
+    killed = other(used_before(data_dir))
     killed.kill()
     killed.communicate()
     embedded = EmbeddedPostgres()
@@ -143,7 +144,7 @@ def test_it_starts_again_after_its_postmaster_was_killed(embedded: EmbeddedPostg
 def test_a_pid_file_that_names_another_program_does_not_keep_it_down(data_dir: Path) -> None:
     """Containers reuse small pids, so the file of a killed server may name another process."""
     embedded = EmbeddedPostgres()
-    embedded.start(data_dir)
+    embedded.start(used_before(data_dir))
     lines = postmaster_file(embedded).read_text().split("\n")
     embedded.stop()
     postmaster_file(embedded).write_text("\n".join([str(os.getpid()), *lines[1:]]))

@@ -10,6 +10,7 @@ from supervisor.db.embedded.project_databases import name_of, root_of
 from supervisor.db.embedded.psql import variables
 from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.db.schema.migrate import migrate
+from tests.db.clusters import used_before
 from tests.e2e.test_cli import Cli
 
 
@@ -22,6 +23,7 @@ def start(data_dir: Path, project: Path) -> str:
 
 
 def test_each_project_has_its_own_database(open_dir: Path) -> None:
+    used_before(open_dir / "pg")
     one, other = start(open_dir / "pg", Path("/src/shop")), start(open_dir / "pg", Path("/src/Sho p'\"%"))
     assert one != other
     assert one.startswith("shop_")
@@ -30,7 +32,7 @@ def test_each_project_has_its_own_database(open_dir: Path) -> None:
 
 def test_jobs_that_all_projects_had_in_common_stay_in_sight(open_dir: Path) -> None:
     with EmbeddedPostgres() as server:
-        url = server.start(open_dir / "pg")
+        url = server.start(used_before(open_dir / "pg"))
         migrate(url, "supervisor")
         with psycopg.connect(url, autocommit=True) as conn:
             enqueue(conn, "stored.before")
