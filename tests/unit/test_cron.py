@@ -16,6 +16,7 @@ from supervisor import Cron, handler
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
 from supervisor.schedules import check_command, missed_word, read_missed
+from tests.support.sizes import FULL
 
 handler_module = importlib.import_module("supervisor.model.handler")
 
@@ -134,10 +135,10 @@ def test_ticks_are_those_that_a_look_at_each_minute_finds(zone: str, first: str,
     end = start + timedelta(days=days)
     minute, hour, *_, weekday = cron.split()
     by_wall = hour in ("2", "1-2")
+    minutes = {"*": range(60), "7": [7], "*/20": [0, 20, 40], "30": [30], "5,35": [5, 35]}[minute]
+    hours = {"*": range(24), "0-23": range(24), "2": [2], "1-2": [1, 2]}[hour]
 
     def fits(wall: datetime) -> bool:
-        minutes = {"*": range(60), "7": [7], "*/20": [0, 20, 40], "30": [30], "5,35": [5, 35]}[minute]
-        hours = {"*": range(24), "0-23": range(24), "2": [2], "1-2": [1, 2]}[hour]
         return wall.minute in minutes and wall.hour in hours and (weekday == "*" or wall.isoweekday() == 7)
 
     expected = []
@@ -164,8 +165,11 @@ def test_ticks_are_those_that_a_look_at_each_minute_finds(zone: str, first: str,
             break
         found.append(tick)
     assert found == expected
-    # It does not matter from where one looks.
-    for tick, following in pairwise(found):
+    # It does not matter from where one looks. Far from a change of the clocks, a sample of the minutes shows that.
+    for number, (tick, following) in enumerate(pairwise(found)):
+        offsets = {(tick + timedelta(hours=away)).astimezone(there).utcoffset() for away in (-3, 3)}
+        if cron == "* * * * *" and len(offsets) == 1 and number % 13 and not FULL:
+            continue
         between = tick + (following - tick) / 3
         assert table.after(tick) == table.after(between) == following
 

@@ -68,7 +68,7 @@ REVEALED = [
 def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
     file = tmp_path / "uses_handlers.py"
     file.write_text(CODE)
-    cache = ROOT / ".mypy_cache" / "typing-test"
+    cache = ROOT / ".mypy_cache"  # `make check` has filled it
     done = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", "--cache-dir", str(cache), str(file)],
         cwd=ROOT,
