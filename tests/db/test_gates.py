@@ -14,7 +14,7 @@ import pytest
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Lane
 from tests.db.shared import cases_share_db
-from tests.db.test_plans import Explained, buffers, faults, nodes
+from tests.db.test_plans import Explained, as_large_as, buffers, faults, nodes
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, let_in, look
 from tests.support.queue import (
@@ -637,7 +637,7 @@ def test_a_hundred_thousand_that_wait_cost_claims_nothing(db: Database, worker: 
     for _ in range(6):
         worker.claim(5)
     before = [costs() for _ in range(3)]
-    fill(db, 100_000)
+    fill(db, as_large_as(db, 100_000))
     after = [costs() for _ in range(3)]
     for without, with_them in zip(zip(*before, strict=True), zip(*after, strict=True), strict=True):
         assert max(with_them) <= 1.5 * max(without) + 10, (before, after)

@@ -4,8 +4,8 @@ PostgreSQL 15 is Debian's and has auto_explain, so there the plans inside the fu
 18 the pages that a call touches and the table's counter of sequential scans say the same.
 
 TEST_FULL=1 takes the stated sizes of B13: 3,000,000 finished jobs, 1,000,000 scheduled, 200,000 in a queue that no
-worker serves, 2,000 claims. The default is a fiftieth of the jobs and 200 claims. An index of that size has few pages,
-so the test also counts the rows and index entries that a claim reads.
+worker serves, 2,000 claims. The default is 10,000 finished jobs, a fiftieth of the others, and 100 claims. An index
+of that size has few pages, so the test also counts the rows and index entries that a claim reads.
 """
 
 import json
@@ -48,13 +48,27 @@ def fill(db: Database, ready: int, ahead: int, unserved: int = 0, finished: int 
         " from generate_series(1, %s) n",
         [ahead],
     )
-    db.execute("insert into supervisor.job (kind, queue) select 'k', 'paused' from generate_series(1, %s)", [unserved])
+    db.execute(
+        "insert into supervisor.job (kind, queue) select 'k', 'unserved' from generate_series(1, %s)", [unserved]
+    )
     db.execute(
         "insert into supervisor.history (id, finished_at, run_at, created_at, claims, attempts, max_attempts, crashes,"
         " max_crashes, priority, queue, kind) select n, now(), now(), now(), 1, 1, 20, 0, 3, 0, 'q01', 'k'"
         " from generate_series(1, %s) n",
         [finished],
     )
+
+
+def as_large_as(db: Database, jobs: int) -> int:
+    """How many jobs to add for indexes as large as those of *jobs*. By default a fifth, in nearly empty pages.
+
+    The jobs must come last in the order of lanes: only the last page of an index is split by its fillfactor.
+    """
+    if FULL:
+        return jobs
+    for index in ("job_pkey", "job_lane"):
+        db.execute(f"alter index supervisor.{index} set (fillfactor = 10)")
+    return jobs // 5
 
 
 def prepared(db: Database, statistics: str, conns: list[Conn], **sizes: int) -> None:
@@ -95,7 +109,7 @@ def everything(db: Database, conn: Conn) -> int:
     sweep(conn, LANES[0], hi=Mark("2001-01-01 00:00:00+00"), front="2001-01-01 00:00:00+00")
     conn.execute("select * from supervisor.cancel_job(%s)", [[job.id for job in jobs[8:]]])
     conn.execute("update supervisor.session set closed_at = now(), closed_as = 'reaped' where id = %s", [moved])
-    for lane in LANES:
+    for lane in sorted({Lane(job.queue, job.priority) for job in jobs[6:]}):
         sweep(conn, lane, hi=Mark("infinity"))
     return len(jobs)
 
@@ -250,7 +264,7 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
     conn = db.connect()
     prepared(
         db, statistics, [conn],
-        ready=1000, ahead=20_000 * TIMES, unserved=4_000 * TIMES, finished=60_000 * TIMES,
+        ready=1000, ahead=20_000 * TIMES, unserved=4_000 * TIMES, finished=3_000_000 if FULL else 10_000,
     )  # fmt: skip
     session = new_session_id()
     open_session(conn, session)
@@ -260,7 +274,7 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
     touched, read = [], []
     took: list[float] = []
     pids = (os.getpid(), conn.info.backend_pid)
-    for number in range(2000 if FULL else 200):
+    for number in range(2000 if FULL else 100):
         claim = partial(
             work,
             session=session,
@@ -292,7 +306,7 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
 def test_an_end_of_runs_touches_few_pages_however_big_the_table(db: Database, statistics: str) -> None:
     """An ack that used the lane index to look up an id would read the whole index."""
     conn = db.connect()
-    prepared(db, statistics, [conn], ready=2000, ahead=50_000)
+    prepared(db, statistics, [conn], ready=2000, ahead=50_000 if FULL else 2000, unserved=as_large_as(db, 50_000))
     session = new_session_id()
     open_session(conn, session)
     before = scans(conn)

@@ -16,7 +16,7 @@ from supervisor.db.queries.worker import Lane, Mark, numbers, quoted
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.db.statements import statement
 from tests.db.shared import cases_share_db
-from tests.db.test_plans import buffers
+from tests.db.test_plans import as_large_as, buffers
 from tests.support.database import Database
 from tests.support.queue import (
     Conn,
@@ -429,7 +429,7 @@ def test_a_hundred_thousand_jobs_that_may_not_run_cost_claims_nothing(db: Databa
     db.execute(
         "insert into supervisor.job (kind, queue, priority)"
         " select 'k', 'q', -5 * (n %% 2) from generate_series(1, %s) n",
-        [100_000],
+        [as_large_as(db, 100_000)],
     )
     after = [costs() for _ in range(3)]
     for without, with_them in zip(zip(*before, strict=True), zip(*after, strict=True), strict=True):
@@ -471,6 +471,8 @@ def test_eight_claimers_never_exceed_a_limit_that_changes(db: Database) -> None:
             held += claim.jobs
             if claim.jobs:
                 count_leased(conn)
+            elif not held and not FULL:
+                stop.wait(0.02 * rng.random())
             if claim.jobs and rng.random() < 0.1:  # lost: its jobs are swept
                 close_session(conn, session)
                 sweep(conn, Q[0], base_s=0.0, cap_s=0.0)
