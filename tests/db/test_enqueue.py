@@ -22,13 +22,14 @@ from psycopg.rows import dict_row
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
 from supervisor.model.handler import Handler
+from tests.db.shared import cases_share_db
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.sizes import FULL
 
 ROOT = Path(__file__).parents[2]
 JOBS = "select count(*)::int from supervisor.job"
-EACH = 100 if FULL else 40  # transactions of each client
+EACH = 100 if FULL else 10  # transactions of each client
 
 
 class Mine(RuntimeError):
@@ -223,7 +224,7 @@ def test_a_time_in_the_past_means_now_by_the_databases_clock(db: Database, count
 
 
 COLUMNS = """select kind, queue, priority, extract(epoch from run_at - created_at) > 1800, max_attempts, max_crashes,
-                    timeout, payload, headers from supervisor.job order by id"""
+                    timeout, payload::text, headers::text, (payload ->> 'n')::int from supervisor.job order by id"""
 CHOICES: list[dict[str, Any]] = [
     {},
     {"queue": "q\\t"},
@@ -241,6 +242,7 @@ CHOICES: list[dict[str, Any]] = [
 @pytest.mark.parametrize(
     "chosen", [*([one] for one in CHOICES), CHOICES], ids=lambda c: "+".join(n for d in c for n in d)
 )
+@cases_share_db
 def test_a_bulk_is_stored_alike_however_it_is_sent(db: Database, chosen: list[dict[str, Any]]) -> None:
     """COPY sends only the columns in which some job differs from the default."""
     conn = db.connect()
@@ -253,7 +255,7 @@ def test_a_bulk_is_stored_alike_however_it_is_sent(db: Database, chosen: list[di
         db.execute("delete from supervisor.job")
     copied, sent = found
     assert copied == sent
-    assert [row[7]["n"] for row in copied] == list(range(2001))
+    assert [row[-1] for row in copied] == list(range(2001))
 
 
 ODD_TEXTS = ("\\", "\\N", 'a"b', "tab\tline\n", "\x01\x7f", "\u00fc\u20ac\U0001f600", "%s", None)
@@ -272,7 +274,7 @@ def test_a_handlers_bulk_is_what_as_many_of_its_jobs_are(db: Database, count: in
     answers = several.enqueue_many(conn, payloads)
     assert answers == [Enqueued(answer.id, True) for answer in answers]
     own = db.rows(COLUMNS)
-    assert [row[7] for row in own] == payloads
+    assert [json.loads(row[7]) for row in own] == payloads
     db.execute("delete from supervisor.job")
     enqueue_many(conn, [several.from_payload(payload) for payload in payloads])
     assert db.rows(COLUMNS) == own
@@ -477,15 +479,19 @@ def test_a_key_waits_for_the_transaction_that_has_it(db: Database, mail: Handler
 
 
 def test_fifty_clients_of_a_thousand_keys_leave_one_job_for_each_key_that_was_committed(db: Database) -> None:
-    """B34: each client asks for some of the keys, one transaction each; half of them roll back."""
+    """B34: each client asks for some of the keys, one transaction each; half of them roll back.
+
+    All go through the keys by hundreds, so that their transactions often meet.
+    """
     committed: list[tuple[str, Enqueued]] = []
-    lock = threading.Lock()
+    lock, connected = threading.Lock(), threading.Barrier(50)
 
     def client(number: int) -> None:
         rng = random.Random(number)
         with psycopg.connect(db.conninfo) as conn:
-            for _ in range(EACH):
-                key = f"key-{rng.randrange(1000)}"
+            connected.wait(60)
+            for step in range(EACH):
+                key = f"key-{step % 10 * 100 + rng.randrange(100)}"
                 if rng.random() < 0.5:
                     answer = enqueue(conn, "x", unique_key=key)
                 else:

@@ -15,6 +15,7 @@ from supervisor.errors import UniqueConflict
 from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, stored
+from tests.support.sizes import FULL
 
 JOBS = "select count(*)::int from supervisor.job"
 HOLDS = "select unique_key, job_id, states from supervisor.unique_hold order by 1"
@@ -233,15 +234,19 @@ def test_an_old_snapshot_does_not_see_past_a_key(db: Database, of_b: str, level:
 
 @pytest.mark.parametrize("way", ["for", "queued"])
 def test_many_clients_leave_one_job_for_each_key_that_was_committed(db: Database, way: str) -> None:
-    """B34 with unique_for and unique_states: 20 clients, 200 keys, half of the transactions roll back."""
+    """B34 with unique_for and unique_states: 20 clients, 200 keys, half of the transactions roll back.
+
+    All go through the keys by tens, so that their transactions often meet.
+    """
     committed: list[tuple[str, Enqueued]] = []
-    lock = threading.Lock()
+    lock, connected = threading.Lock(), threading.Barrier(20)
 
     def client(number: int) -> None:
         rng = random.Random(number)
         with psycopg.connect(db.conninfo) as conn:
-            for _ in range(60):
-                key = f"key-{rng.randrange(200)}"
+            connected.wait(60)
+            for step in range(60 if FULL else 20):
+                key = f"key-{step % 20 * 10 + rng.randrange(10)}"
                 if rng.random() < 0.5:
                     answer = enqueue(conn, "x", unique_key=key, **WAYS[way])
                 else:

@@ -321,7 +321,7 @@ create trigger note_at_once after update on supervisor.job for each row
 def test_whatever_overlaps_nothing_is_stranded_and_nothing_exceeded(db: Database) -> None:
     """Producers, workers, gatekeepers and an operator from threads; keys of all kinds, few of each."""
     db.execute(AT_ONCE)
-    jobs, producers, workers = (4000, 6, 6) if FULL else (400, 3, 4)
+    jobs, producers, workers = (4000, 6, 6) if FULL else (180, 3, 4)
     faults: list[BaseException] = []
     stop, calm = threading.Event(), threading.Event()
     added: list[int] = []

@@ -15,6 +15,7 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.worker import Lane, Mark
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.pace import most_in_a_period, starts_of
 from tests.support.queue import Claim, Conn, Holder, enqueue, work
@@ -84,6 +85,7 @@ class Clockwork:
         ("unset_queue('q', what => 'pause')", "what is 'pause', must be max_running, max_per_worker or rate"),
     ],
 )
+@cases_share_db
 def test_bad_rates_are_refused_before_any_write(db: Database, call: str, text: str) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue) as refused:
         db.execute(f"select supervisor.{call}")
@@ -122,6 +124,7 @@ def test_each_limit_is_set_and_taken_away_without_the_other(db: Database) -> Non
 @pytest.mark.parametrize(
     ("most", "period_s"), [(1, 1), (3, 1), (10, 1), (50, 1), (51, 1), (400, 1), (3000, 10), (7, 3600)]
 )
+@cases_share_db
 def test_under_saturation_no_period_has_more_and_each_has_nearly_all(db: Database, most: int, period_s: int) -> None:
     """Each claimer is up to 20 ms late, and starts the allowed number of jobs or fewer."""
     rate(db, most, period_s)
@@ -306,7 +309,7 @@ def test_an_old_snapshot_elsewhere_slows_no_claim_of_a_queue_with_a_rate(db: Dat
 @pytest.mark.parametrize("most", [20, 200])
 def test_eight_claimers_never_exceed_a_rate_and_reach_it(db: Database, most: int) -> None:
     """Counts started_at of all claims in some seconds. An empty claim sleeps as long as its answer asks."""
-    seconds = 3.0
+    seconds = 3.0 if FULL else 2.0
     least_pause_s = 0.0 if FULL else SLACK_S / 2  # the rate makes up for such a delay
     with starts_of(db) as starts:
         admin = db.connect()

@@ -10,6 +10,7 @@ from psycopg.types.json import Jsonb
 from supervisor.db.queries.worker import Lane
 from tests.support.database import Database
 from tests.support.queue import DEFAULT, Holder, enqueue, stored
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 MOVE = "select id, run_at from supervisor.reschedule_job(%s, %s, %s)"
@@ -118,7 +119,7 @@ def test_a_parked_job_and_bad_times_are_refused(db: Database) -> None:
 def test_many_keyed_jobs_and_bulks_of_producers_do_not_deadlock(db: Database) -> None:
     """Both take rows in the order of keys."""
     conn = db.connect()
-    keys = [f"k{n:03}" for n in range(200)]
+    keys = [f"k{n:03}" for n in range(200 if FULL else 60)]
     ids = [enqueue(conn, unique_key=key, delay="1 hour")[0] for key in reversed(keys)]
     jobs = [{"kind": "k", "unique_key": key, "on_conflict": "replace", "delay": 3600} for key in keys]
     failed: list[Exception] = []
