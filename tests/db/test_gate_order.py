@@ -84,21 +84,22 @@ class Orders(RuleBasedStateMachine):
         holders: dict[str, list[int]] = dict(self.db.rows(HOLDERS))
         assert all(len(jobs) == 1 for jobs in holders.values()), holders
         has = {key: jobs[0] for key, jobs in holders.items()}
+        waiting = set(self.db.rows(WAITING))
         for key, job in has.items():
             before = {id for other, id in self.waited if other == key and id < job}
             if self.has.get(key) != job:
-                still = {id for _, id in self.db.rows(WAITING)}
+                still = {id for _, id in waiting}
                 assert not before & still, f"{job} has {key} before {sorted(before & still)}"
         for job_id in [held.id for held in self.running]:
             assert job_id in has.values(), f"{job_id} runs without its key"
         self.has = has
-        self.waited = set(self.db.rows(WAITING))
+        self.waited = waiting
 
     def teardown(self) -> None:
         """Run all jobs to their end, to show that none is stranded."""
+        self.db.rows("select * from supervisor.reschedule_job(%s)", [self.added])
         for _ in range(len(self.added) + 4):
             self.db.rows("select * from supervisor.release_order(%s)", [self.added])
-            self.db.rows("select * from supervisor.reschedule_job(%s)", [self.added])
             self.look()
             self.running = self.worker.claim(10, acks=self.running).jobs
             self.one_has_a_key_and_it_was_the_first_that_waited()

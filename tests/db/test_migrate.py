@@ -171,15 +171,14 @@ def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, n
 # -- versions -----------------------------------------------------------------------------------
 
 
-def test_a_newer_schema_is_left_alone(canary: Database) -> None:
-    migrate(canary.conninfo)
-    canary.execute("insert into supervisor.migration (version, name) values (9999, 'from the future')")
-    canary.execute("drop function supervisor.reap()")
-    before = objects(canary)
+def test_a_newer_schema_is_left_alone(db: Database) -> None:
+    db.execute("insert into supervisor.migration (version, name) values (9999, 'from the future')")
+    db.execute("drop function supervisor.reap()")
+    before = objects(db)
     with pytest.raises(SchemaTooNew) as error:
-        migrate(canary.conninfo)
+        migrate(db.conninfo)
     assert (error.value.found, error.value.known) == (9999, KNOWN)
-    assert objects(canary) == before
+    assert objects(db) == before
 
 
 def test_a_release_works_only_with_a_schema_that_it_knows(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,16 +226,15 @@ def _scripts(monkeypatch: pytest.MonkeyPatch, folder: str, extra: list[tuple[str
     monkeypatch.setattr(statements, "scripts", lambda name: real(name) + (extra if name == folder else []))
 
 
-def test_functions_are_replaced_when_their_text_changed(canary: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    migrate(canary.conninfo)
+def test_functions_are_replaced_when_their_text_changed(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
         text = "create or replace function {schema}.extra() returns int language sql as 'select 1'"
         _scripts(patched, "schema/functions", [("999_extra", text)])
-        report = migrate(canary.conninfo)
+        report = migrate(db.conninfo)
         assert (report.applied, report.functions_installed) == ((), True)
-        assert canary.value("select supervisor.extra()") == 1
-        assert not migrate(canary.conninfo).functions_installed
-    assert migrate(canary.conninfo).functions_installed
+        assert db.value("select supervisor.extra()") == 1
+        assert not migrate(db.conninfo).functions_installed
+    assert migrate(db.conninfo).functions_installed
 
 
 def test_functions_are_replaced_while_a_dump_reads_the_queue(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -127,6 +127,7 @@ def test_progress_is_fenced_and_hot(db: Database) -> None:
     with db.connect(autocommit=False) as busy:
         busy.execute("select from supervisor.job for update")
         assert say(one, job, 0.75) == 0
+    one.conn.execute("select pg_stat_force_next_flush()")
     db.wait_for("select pg_stat_force_next_flush() is not null and n_tup_hot_upd = n_tup_upd and n_tup_upd > 1"
                 " from pg_stat_user_tables where relname = 'job'", True)  # fmt: skip
 

@@ -14,6 +14,7 @@ from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, RolesRefused, names
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.new_job import NewJob
+from tests.db.shared import cases_share_db
 from tests.support.database import Database
 from tests.support.queue import Holder
 from tests.support.roles import Roles
@@ -60,13 +61,14 @@ def attempt(table: str, right: str, column: str) -> str:
 
 def may(conn: psycopg.Connection[Any], statement: str) -> bool:
     """Whether the server lets this login do it; undone in any case."""
-    with conn.transaction(force_rollback=True):
-        try:
-            conn.execute(statement.encode())
-        except errors.InsufficientPrivilege:
-            return False
-        except (errors.NotNullViolation, errors.FeatureNotSupported, errors.ObjectNotInPrerequisiteState):
-            return True  # the check of rights has passed
+    try:
+        conn.execute(f"begin; {statement}; rollback".encode())
+    except errors.InsufficientPrivilege:
+        return False
+    except (errors.NotNullViolation, errors.FeatureNotSupported, errors.ObjectNotInPrerequisiteState):
+        return True  # the check of rights has passed
+    finally:
+        conn.rollback()
     return True
 
 
@@ -265,6 +267,7 @@ def test_functions_of_a_newer_release_keep_the_rights_it_gave(db: Database, role
 
 
 @pytest.mark.parametrize("prefix", ["", "pg_mine", 'a"b', "Shop", "x" * 55, "1st", "a b"])
+@cases_share_db
 def test_a_prefix_that_needs_thinking_about_is_refused(db: Database, prefix: str) -> None:
     with pytest.raises(InvalidJob, match="role_prefix"):
         migrate(db.conninfo, role_prefix=prefix)
