@@ -65,7 +65,7 @@ def test_wake_ups_slow_no_writer_down_and_can_be_turned_off(
     try:
         for number in range(2 * SLICES):
             wake = number % 4 in (0, 3)
-            one = service(processes=2, wake=wake)
+            one = service(processes=2 if FULL else 1, wake=wake)
             db.wait_for("select count(*)::int from supervisor.waiting", int(wake))
             with Ear(db) as ear:
                 rates[wake].append(round(commits_per_s(server, db, WRITE, SLICE_CLIENTS, SLICE_S, SLICE_PER_S)))

@@ -124,7 +124,9 @@ def test_a_pool_that_is_used_up_takes_neither_readiness_nor_the_figures(db: Data
     """The handlers' connections are theirs alone: probes, figures, acks and claims have others."""
     one = service(handlers=f"{MODULES},tests.support.fault_handlers", processes=1, concurrency=6, pool_size=1)
     conn = db.connect()
-    jobs = [enqueue(conn, "f.transaction", {"inside_s": 4.0}).id for _ in range(3)]
+    holder = db.connect(autocommit=False)
+    holder.execute("lock table effects")  # the first job waits for this lock, with the pool's only connection
+    jobs = [enqueue(conn, "f.transaction").id for _ in range(3)]
     wait_until(lambda: one.metric("supervisor_pool_connections", state="waiting") >= 1, SOON_S, "callers wait")
     with HealthWatch(one.health_port) as live, HealthWatch(one.health_port, "/readyz") as ready:
         enqueue_many(conn, [NewJob("t.noop")] * 20)
@@ -135,6 +137,7 @@ def test_a_pool_that_is_used_up_takes_neither_readiness_nor_the_figures(db: Data
         )
     assert live.bad == ready.bad == []
     assert max(live.longest_silence_s, ready.longest_silence_s) < within(1, busy_s=3)
+    holder.rollback()
     db.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(jobs), 30, [jobs])
     assert one.stop() == 0
 
