@@ -17,12 +17,12 @@ from supervisor.settings import Settings
 _DAY_S: Final = 86400.0
 _MOST_AT_ONCE: Final = 1000
 _PAUSE_S: Final = 60.0
-_BUSY_PAUSE_S: Final = 1.0
+_SHORT_PAUSE_S: Final = 1.0
 
 
 async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]) -> None:
     """Delete rows that are older than their retention time, a thousand at once. This runs until it is cancelled."""
-    log, repeats = get_logger(who), LogThrottle(every_s=5.0)
+    log, repeats = get_logger(who), LogThrottle(every_s=_PAUSE_S)
     while True:
         pause = _PAUSE_S
         try:
@@ -37,7 +37,9 @@ async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]
                 )
             )
             if gone >= _MOST_AT_ONCE:
-                pause = _BUSY_PAUSE_S
+                pause = _SHORT_PAUSE_S
         except (DatabaseUnavailable, DatabaseError) as error:
             repeats.tell(log.warning, f"{who}.not_tidied", reason=first_line(error), did="trying again")
+            if isinstance(error, DatabaseUnavailable):
+                pause = _SHORT_PAUSE_S  # an idle consumer is not ready until a call on this link succeeds
         await asyncio.sleep(pause)

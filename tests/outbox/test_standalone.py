@@ -237,6 +237,26 @@ def test_a_database_that_is_away_makes_it_unready_and_restarts_nothing(
     assert one.stop() == 0
 
 
+def test_an_idle_consumer_is_ready_again_after_an_outage_that_met_its_tidying(db, nats, name, role, cable):
+    """While no event comes, only the deletion of old rows uses the consumer's connection."""
+    address = make_conninfo(db.conninfo, host="127.0.0.1", port=cable.port)
+    settings = {"consume_url": nats.url, "consume": f"{name}=k", "consumer": f"c-{name}"}
+    with db.connect(autocommit=False) as blocker:
+        blocker.execute("lock table supervisor.inbox")
+        one = role("consume", **settings, database_url=address, health_port="auto", watch_every_s=0.2)
+        tidying = (
+            "select from pg_stat_activity where application_name = 'pg-supervisor consume' and wait_event_type = 'Lock'"
+        )
+        db.wait_for(f"select exists ({tidying})", True, 20)
+        cable.pull()
+        wait_until(lambda: NO_DATABASE in one.ready()[1], 20, "it says that the database is away")
+
+    cable.put_back()
+
+    wait_slowly(lambda: one.ready() == (False, [NO_TOPIC]), 20, "the database is there again")
+    assert one.stop() == 0
+
+
 def test_a_port_that_is_taken_is_told_at_the_start(db: Database, nats: Nats, role: Starter) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
