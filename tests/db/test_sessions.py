@@ -245,7 +245,9 @@ def test_sweeps_racing_claims_of_fresh_sessions_never_take_a_live_lease(db: Data
     def sweeper() -> None:
         conn = db.connect()
         while not stop.is_set():
-            swept.extend(sweep(conn))
+            # With a front, a sweep locks queued rows too. A claim may have taken one since the sweep has read it.
+            found = sweep(conn, front="2026-01-01 00:00:00.000001+00")
+            swept.extend(job_id for job_id, (what, _) in found.items() if what != "moved")
 
     def worker(_: int) -> None:
         conn = db.connect()

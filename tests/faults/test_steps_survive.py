@@ -36,6 +36,16 @@ WORKERS = 4 if FULL else 2
 CALLS = 6  # of steps that write to `ran`, for each job and the one that it gathers
 CHARGES, CHARGE_KILLS = (10_000, 200) if FULL else (40, 3)
 SEED = int(os.environ.get("TEST_SEED", "7"))
+NOTE_OVERWRITES = """
+create table overwritten (job_id bigint, name text);
+create function note_overwrite() returns trigger language plpgsql as $$
+begin
+    insert into public.overwritten values (old.job_id, old.name);
+    return null;
+end $$;
+create trigger note_overwrite after update on supervisor.step for each row
+    when (old.state = 'done' and old.value::text is distinct from new.value::text) execute function note_overwrite()
+"""
 
 
 def start(service: Start, die_at_effect: int, **env: str) -> Service:
@@ -111,6 +121,7 @@ class Orders:
 @pytest.mark.timeout(1800 if FULL else 150)
 def test_finished_steps_never_run_again(db: Database, server: Server, service: Start) -> None:
     db.execute(TABLES)
+    db.execute(NOTE_OVERWRITES)
     one = start(service, JOBS * CALLS + 1)
     rng = random.Random(SEED)
     calm = Orders(db, "calm", rng)
@@ -143,6 +154,7 @@ def test_finished_steps_never_run_again(db: Database, server: Server, service: S
     )
     assert len(rows) == 2 * JOBS * CALLS
     assert [row for row in rows if row[2] != 1 or row[3]] == [], "a stored step has run again"
+    assert db.rows("select * from overwritten") == [], "a stored step has run again, and was stored again"
     assert disturbed.left() == calm.left()
     assert db.value("select count(*) from supervisor.step") == 0
 
