@@ -543,7 +543,7 @@ def pages(conn: Conn) -> int:
     return int(row[0])
 
 
-# -- replaced, told, counted --------------------------------------------------------------------
+# -- replacements, notifications, counts --------------------------------------------------------
 
 
 def test_a_job_that_becomes_another_leaves_its_gates(db: Database, worker: Holder) -> None:

@@ -101,6 +101,6 @@ def test_the_newest_set_of_handlers_counts_and_one_that_is_rolled_back_counts_ag
     assert declare(db, old) == []
     assert queue() == "old"
     db.execute("update supervisor.handler_version set expires_at = clock_timestamp() - interval '1 day'")
-    assert queue() == "old"  # while nobody runs, too
+    assert queue() == "old"  # also while no supervisor runs
     declare(db, {"mail": {}})
     assert queue() == "default"

@@ -132,7 +132,7 @@ def test_progress_is_fenced_and_hot(db: Database) -> None:
                 " from pg_stat_user_tables where relname = 'job'", True)  # fmt: skip
 
 
-# -- who is told -------------------------------------------------------------------------------------
+# -- notifications -----------------------------------------------------------------------------------
 
 
 def heard(conn: psycopg.Connection[Any], wait_s: float = 5.0) -> list[tuple[str, str]]:

@@ -235,7 +235,7 @@ def test_pages_hold_every_job_once_whatever_became_of_it(cli: Cli, db: Database)
 
 
 def test_counts_stop_at_a_limit(cli: Cli, db: Database) -> None:
-    """Never a full count: a queue of ten million must not feel that somebody looks at it."""
+    """Never a full count: the command must not slow down a queue of ten million jobs."""
     db.execute(
         "insert into supervisor.job (kind, queue, priority, run_at)"
         " select 'mail', 'big', i % 2, now() - interval '1 hour' from generate_series(1, 30000) i"
@@ -362,7 +362,7 @@ def test_drain_waits_for_what_runs(cli: Cli, db: Database, service: Callable[...
 def test_status_tells_of_a_change_at_once(
     cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
-    """It once told the state of up to ten seconds ago: `starting` of a ready service, `ready` of a drained one."""
+    """A ready service must not be shown as `starting`, nor a drained one as `ready`."""
 
     def state() -> tuple[str, int]:
         [seen] = cli("status", "--json").document["supervisors"]
@@ -382,7 +382,7 @@ def test_drain_gives_up_in_time(cli: Cli, db: Database, service: Callable[..., S
 
 
 def test_drain_leaves_a_stranger_with_the_pid_alone(bare: Cli, tmp_path: Path) -> None:
-    """A killed parent leaves its file, and its pid goes to somebody else: SIGUSR1 would end that one."""
+    """A killed parent leaves its file, and another process gets its pid. SIGUSR1 would end that process."""
     with subprocess.Popen(["sleep", "60"]) as stranger:
         file = tmp_path / f"parent-{stranger.pid}.json"
         file.write_text(json.dumps({"pid": stranger.pid, "started": "1", "state": "ready"}))
@@ -464,7 +464,7 @@ from supervisor.cli.app import main
 from tests.support import warm
 from tests.support.warm import forks
 
-forks._keep_template()
+forks.keep_template()
 os.execve = lambda _, words, env: sys.exit(warm.Popen(words, env=env).wait())
 main()
 """
@@ -497,7 +497,7 @@ def test_a_password_of_every_kind_connects(db: Database, bare: Cli) -> None:
     for text in (db.conninfo, pairs):
         assert bare("status", "--json", "--database-url", text).document["schema"] == "supervisor"
     ran = bare("status", "--json", SUPERVISOR_DATABASE_URL=raw)
-    assert ran.code == 0 or PASSWORD not in ran.err  # one that cannot be told apart is refused without quoting it
+    assert ran.code == 0 or PASSWORD not in ran.err  # an address that cannot be parsed is not quoted
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""`supervisor enqueue` beside a running service: what the handler declares counts, and an unknown kind is told."""
+"""`supervisor enqueue` beside a running service: what the handler declares counts, and unknown kinds are reported."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -23,7 +23,7 @@ def test_a_kind_that_nobody_has_a_handler_for_is_told(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
-    assert cli("enqueue", "mail.sned", "--in", "1h").err == ""  # nobody runs: nobody knows
+    assert cli("enqueue", "mail.sned", "--in", "1h").err == ""  # no service runs, so no kinds are known
     service(processes=1, handlers="tests.support.mail_handlers")
     told = cli("enqueue", "mail.sned", "--in", "1h")
     assert "enqueued" in told.out

@@ -1,4 +1,4 @@
-"""Retries that are rehearsed: nothing is written, whatever the handlers do, and what is said comes true."""
+"""Retries that are rehearsed: nothing is written, whatever the handlers do, and the forecast comes true."""
 
 import json
 from collections import Counter

@@ -19,7 +19,7 @@ import pytest
 
 from supervisor.parent.common import MOST_LINKS
 from supervisor.runtime import exit_codes
-from tests.support import proc
+from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.health import HealthWatch
 from tests.support.jobs import enqueue, wait_done
@@ -29,8 +29,6 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 LISTENER = "pg-supervisor listen"
-# Without effect on the service. If this setting is named, support/warm forks every fork server, not only the first.
-WARM_FORK_SERVERS = {"dashboard_port": "off"}
 
 
 def listener_pid(db: Database) -> int:
@@ -281,7 +279,7 @@ def test_a_killed_fork_server_costs_no_worker(db: Database, service: Start) -> N
 @pytest.mark.timeout(180)
 def test_a_stopped_fork_server_does_not_stop_the_parent(db: Database, service: Start) -> None:
     """The health page answers, the other workers work, and the fork server is replaced after its time limit."""
-    one = service(processes=2, health_port="auto", restart_budget=1000, **WARM_FORK_SERVERS)
+    one = service(processes=2, health_port="auto", restart_budget=1000, env={warm.STARTS_OTHERS: "1"})
     stopped = fork_server_of(one)
     with HealthWatch(one.health_port) as watch:
         os.kill(stopped, signal.SIGSTOP)
@@ -306,7 +304,7 @@ def test_a_fork_server_that_is_stopped_does_not_outlive_the_service(db: Database
 def test_workers_are_watched_where_the_kernel_has_no_pidfd(db: Database, service: Start) -> None:
     """Old kernels, and profiles of containers: deaths are noticed, jobs put back, exit codes right all the same."""
     under = (sys.executable, "-m", "tests.support.without_pidfd")
-    one = service(processes=2, restart_budget=1000, under=under, **WARM_FORK_SERVERS)
+    one = service(processes=2, restart_budget=1000, under=under, env={warm.STARTS_OTHERS: "1"})
     pids = one.worker_pids()
     assert not any("pidfd" in what for what in proc.descriptors(one.parent_pid).values())
     replaced(one, 0, pids[0], signal.SIGKILL)
@@ -326,7 +324,7 @@ def test_no_variable_of_the_environment_is_set_beside_threads(db: Database, serv
     """Another thread may read the environment in the C library at that moment, which can crash the parent."""
     seen = tmp_path / "seen"
     under = (sys.executable, "-m", "tests.support.watched_environment", str(seen))
-    one = service(processes=2, restart_budget=1000, under=under, **WARM_FORK_SERVERS)
+    one = service(processes=2, restart_budget=1000, under=under, env={warm.STARTS_OTHERS: "1"})
     replaced(one, 0, one.worker_pids()[0], signal.SIGKILL)
     os.kill(fork_server_of(one), signal.SIGKILL)
     replaced(one, 1, one.workers()[1], signal.SIGKILL, 30)

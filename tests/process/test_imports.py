@@ -19,8 +19,7 @@ import pytest
 
 from bench.ports import free_port
 from supervisor.runtime import exit_codes
-from tests.process.test_fork import WARM_FORK_SERVERS
-from tests.support import proc
+from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
@@ -55,8 +54,9 @@ def start(db: Database) -> Iterator[Start]:
     """Start a service with the handlers that open things. It may import them twice before it is ready."""
     with contextlib.ExitStack() as running:
 
-        def begin(**options: Any) -> Service:
-            one = running.enter_context(Service(db, handlers=HANDLERS, **WARM_FORK_SERVERS, **options))
+        def begin(env: dict[str, str], **options: Any) -> Service:
+            env = {**env, warm.STARTS_OTHERS: "1"}
+            one = running.enter_context(Service(db, handlers=HANDLERS, env=env, **options))
             one.wait_ready(90)
             return one
 
@@ -142,8 +142,8 @@ def test_a_server_that_only_one_process_can_be_stays_where_it_is(db: Database, s
 def test_handlers_that_do_not_import_stop_the_service_wherever_they_are_imported(
     db: Database, tmp_path: Path, opens: str, error: str
 ) -> None:
-    env = {"OPENS": opens, "OPENS_AT": str(tmp_path / "once")}
-    with Service(db, handlers=HANDLERS, processes=2, env=env, **WARM_FORK_SERVERS) as one:
+    env = {"OPENS": opens, "OPENS_AT": str(tmp_path / "once"), warm.STARTS_OTHERS: "1"}
+    with Service(db, handlers=HANDLERS, processes=2, env=env) as one:
         assert one.wait_exit(60) == exit_codes.CONFIG
         assert error in one.events("handlers.failed")[0]["traceback"]
 

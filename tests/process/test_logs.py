@@ -212,7 +212,7 @@ def test_a_malformed_address_is_refused_without_its_password(case: str, db: Data
 
 
 def test_what_handlers_say_of_the_address_hides_its_password(db: Database, service: Start) -> None:
-    """B41: in their log lines, in errors nobody catches, and in the errors that the database keeps and every view
+    """B41: in their log lines, in uncaught errors, and in the errors that the database keeps and every view
     shows: drivers quote addresses."""
     one = service(handlers="tests.support.leaky_handlers", processes=1, env={"LEAKED_ADDRESS": db.conninfo})
     enqueue(db, "k.logs")

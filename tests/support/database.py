@@ -53,7 +53,7 @@ class Database:
         return cls(server, name)
 
     def drop(self) -> None:
-        """Close what was given out and drop the database, whoever is connected."""
+        """Close what was given out and drop the database, even if others are connected."""
         for conn in (*self._given, *([self._watcher] if self._watcher else [])):
             conn.close()
         self.server.start()

@@ -1,4 +1,4 @@
-"""A real HTTP server on the loopback that receives webhooks, answers as told and keeps what it was sent."""
+"""A real HTTP server on the loopback that receives webhooks, gives set answers and keeps the requests."""
 
 import threading
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Any, Self
 
 
 class Receiver:
-    """A server that answers as told and keeps what it was sent."""
+    """A server that gives set answers and keeps the requests."""
 
     def __init__(self) -> None:
         self.requests: list[tuple[str, dict[str, str], bytes]] = []

@@ -222,7 +222,7 @@ class Service:
         return proc.in_session(self.parent_pid)
 
     def workers(self) -> dict[int, int]:
-        """Return the living workers that said they are ready: slot -> pid."""
+        """Return the living workers that have logged that they are ready: slot -> pid."""
         alive = {process.pid for process in self.processes()}
         said = {int(event["slot"]): int(event["pid"]) for event in self.events("worker.ready")}
         return {slot: pid for slot, pid in sorted(said.items()) if pid in alive}
@@ -282,7 +282,7 @@ class Service:
                 if left <= 0 or self._log_ended():
                     break
                 if not (leaving or self._killed or self.alive):
-                    leaving = True  # what it said at the end is still on its way
+                    leaving = True  # its last lines are still on their way
                     deadline = min(deadline, time.monotonic() + LAST_WORDS_S)
                 self._changed.wait(min(left, 0.2))
         code = self._running_process().poll()

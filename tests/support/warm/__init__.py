@@ -45,6 +45,8 @@ _MOST_BYTES: Final = 1_000_000
 _MOST_FDS: Final = 16
 PATIENCE: Final = "TEST_PATIENCE"
 """Names a variable of a command: JSON of limits in seconds, by module and name, that short forms do not wait out."""
+STARTS_OTHERS: Final = "TEST_STARTS_OTHERS"
+"""Names a variable of a service that will replace its fork server. If it is set, the new ones are forks too."""
 _ROOM: Final = "-" * 1000  # in the template's command line, so that a fork can write its own over it
 
 _PlainPopen: Final = subprocess.Popen

@@ -31,7 +31,7 @@ _HELPERS: Final = ("from multiprocessing.resource_tracker import main", "from mu
 """How the code begins that multiprocessing starts a new interpreter for, in this order."""
 _STARTS_OTHERS: Final = {
     *("bench", "demo", "doctor", "mcp", "--reload", "--rehearse"),
-    *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL"),
+    *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL", warm.STARTS_OTHERS),
 }
 """Words and variables of commands that start further programs."""
 _SERVICES: Final = {"run", "supervisor.cli.attached"}
@@ -118,7 +118,7 @@ def _run(program: Program) -> None:
     words = {target, *arguments}
     is_service = words & _SERVICES and "--reload" not in words
     if _STARTS_OTHERS & (words | program.env.keys() if is_service else words):
-        _keep_template()
+        keep_template()
     elif is_service:
         _keep_spares()
     if "." in target and not hasattr(sys.modules.get(target), "__path__"):
@@ -126,7 +126,7 @@ def _run(program: Program) -> None:
     runpy.run_module(target, run_name="__main__", alter_sys=True)
 
 
-def _keep_template() -> None:
+def keep_template() -> None:
     """Keep a copy of this process as the template for all programs that it starts."""
     proc.adopt_orphans()
     _, template = _copy(serve)
