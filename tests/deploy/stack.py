@@ -62,6 +62,7 @@ class Stack:
             "IMAGE": IMAGE,
             "COMPOSE_PROJECT_NAME": name,
             "COMPOSE_PROGRESS": "plain",
+            "GOGC": "off",  # docker and compose end soon, and start faster without garbage collection
         }
         self._change: Path | None = None
         self._conn: psycopg.Connection[Row] | None = None
@@ -97,9 +98,18 @@ class Stack:
         )
 
     def change(self, *, replicas: int, mounted: bool = True, deps: bool = False, **settings: object) -> None:
-        """Another fleet: its settings, and the handlers of tests/deploy mounted in place of the image's.
+        """Configure another fleet and bring it up. Replicas that already have these settings keep running.
 
-        A replica has one worker unless *settings* say otherwise. With *deps*, the database and the migration take part.
+        With *deps*, the database and the migration take part.
+        """
+        self.configure(replicas=replicas, mounted=mounted, **settings)
+        self.compose("up", "--detach", "--wait", *([] if deps else ["--no-deps"]), "supervisor")
+        self.wait_ready(replicas)
+
+    def configure(self, *, replicas: int, mounted: bool = True, **settings: object) -> None:
+        """The fleet of the next `up`: its settings, and the handlers of tests/deploy mounted in place of the image's.
+
+        A replica has one worker unless *settings* say otherwise.
         """
         settings = {"processes": 1} | settings
         service: dict[str, Any] = {
@@ -110,8 +120,6 @@ class Stack:
             service["volumes"] = [f"./{HANDLERS}:/app/handlers:ro"]
         self._change = self.checkout / "change.yaml"
         self._change.write_text(json.dumps({"services": {"supervisor": service}}))
-        self.compose("up", "--detach", "--wait", *([] if deps else ["--no-deps"]), "supervisor")
-        self.wait_ready(replicas)
 
     def close(self) -> None:
         """Remove containers, volumes and networks."""

@@ -28,6 +28,9 @@ pytestmark = pytest.mark.timeout(600)  # the first test waits for an engine, ima
 LARGEST_MB = 260
 """The limit of the image's size, its base included. It catches sudden growth."""
 
+SHARED_FLEET: dict[str, Any] = {"replicas": 1, "concurrency": 100, "drain_timeout_s": 60}
+"""Tests that follow each other use these settings, so only the first one starts a container."""
+
 HELD_BY = """
 select count(*)::int
   from supervisor.job
@@ -117,6 +120,20 @@ def test_up_from_a_clean_checkout_is_healthy_and_runs_the_labs_jobs(stack: Stack
     assert len({one["name"] for one in parents}) == 2
 
 
+def test_the_dashboard_is_on_loopback_and_wants_its_token(stack: Stack) -> None:
+    [container] = stack.containers("dashboard")
+    ports = stack.inspect(container)["NetworkSettings"]["Ports"]["9180/tcp"]
+    assert [one["HostIp"] for one in ports] == ["127.0.0.1"]
+    url = f"http://127.0.0.1:{stack.env['DASHBOARD_PORT']}/"
+    token = stack.exec(container, "cat", "/run/secrets/dashboard_token").strip()
+    for headers in ({}, {"Authorization": f"Bearer {token[:-1]}x"}):
+        assert 'type="password"' in get(url + "jobs", **headers)[1]
+    status, page = get(url + "jobs", Authorization=f"Bearer {token}")
+    assert status == 200
+    assert 'type="password"' not in page
+    stack.docker("stop", container)  # no later test needs it, nor its health checks
+
+
 def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: Stack) -> None:
     """Its formula is what people set max_connections by."""
     query = (
@@ -139,51 +156,6 @@ def test_prometheus_scrapes_every_replica_and_has_its_rules(stack: Stack, promet
     wait_until(lambda: sum(values("supervisor_jobs_total")) >= 10, 60.0, "finished jobs are in the series")
     wait_until(lambda: sum(values('supervisor_workers{state="ready"}')) == 4, 60.0, "all workers are in the series")
     wait_until(lambda: prometheus.health_of_rules() == {"ok"}, 60.0, "each rule was evaluated without an error")
-
-
-async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prometheus: Prometheus) -> None:
-    """The profile `broker`: an event of a transaction is on a subject of NATS, and by the consume role a job."""
-    stack.compose("--profile", "broker", "up", "--detach", "--wait", "nats", "relay")
-    [relay] = stack.containers("relay")
-    assert stack.inspect(relay)["State"]["Health"]["Status"] == "healthy"
-    client = await nats.connect(f"nats://{stack.host('nats')}:4222")
-    try:
-        js = client.jetstream()
-        await js.add_stream(name="ORDERS", subjects=["orders.>"])
-        stack.change(replicas=1, mounted=False, consume_url="nats://nats:4222", consume="orders.created=email")
-        for n in range(20):
-            stack.rows("select supervisor.publish('orders.created', jsonb_build_object('n', %s::int), key => 'k')", n)
-        done = "select count(*)::int from supervisor.history where kind = 'email'"
-        wait_until(lambda: stack.value(done) == 20, 60.0, "each event was a job, and is done")
-        wait_until(lambda: not stack.rows("select 1 from supervisor.outbox"), 30.0, "the relay has emptied the outbox")
-        assert stack.value("select count(*)::int from supervisor.inbox") == 20
-        assert (await js.stream_info("ORDERS")).state.messages == 20
-        ordered = await js.subscribe("orders.created", ordered_consumer=True)
-        assert [json.loads((await ordered.next_msg(timeout=10)).data)["n"] for _ in range(20)] == list(range(20))
-    finally:
-        await client.close()
-
-    # Its page is scraped under a name of its own, and a stop is heard.
-    query = 'supervisor_outbox_events_total{job="supervisor-relay",outcome="published"}'
-    wait_until(lambda: prometheus.values(query) == [20.0], 60.0, "what was published is in the series")
-    begun = time.monotonic()
-    stack.compose("--profile", "broker", "stop", "relay")
-    assert timed(begun) < within(10, busy_s=25)
-    assert stack.inspect(relay)["State"]["ExitCode"] == exit_codes.OK
-    stack.compose("--profile", "broker", "rm", "--force", "--stop", "relay", "nats")
-
-
-def test_the_dashboard_is_on_loopback_and_wants_its_token(stack: Stack) -> None:
-    [container] = stack.containers("dashboard")
-    ports = stack.inspect(container)["NetworkSettings"]["Ports"]["9180/tcp"]
-    assert [one["HostIp"] for one in ports] == ["127.0.0.1"]
-    url = f"http://127.0.0.1:{stack.env['DASHBOARD_PORT']}/"
-    token = stack.exec(container, "cat", "/run/secrets/dashboard_token").strip()
-    for headers in ({}, {"Authorization": f"Bearer {token[:-1]}x"}):
-        assert 'type="password"' in get(url + "jobs", **headers)[1]
-    status, page = get(url + "jobs", Authorization=f"Bearer {token}")
-    assert status == 200
-    assert 'type="password"' not in page
 
 
 def test_no_password_is_in_what_the_engine_shows(stack: Stack) -> None:
@@ -239,32 +211,67 @@ def test_the_container_is_healthy_once_it_was_ready_and_while_its_loop_turns(sta
 
 def test_up_fails_for_handlers_that_cannot_start_and_the_old_replicas_go_on(stack: Stack) -> None:
     """A deploy of an image whose handlers miss a package, as the operations page does it: new ones beside the old."""
-    stack.change(replicas=1, mounted=False)
-    old = set(stack.containers("supervisor"))
-    beside = ("up", "--detach", "--wait", "--no-deps", "--no-recreate", "--scale", "supervisor=2", "supervisor")
+    stack.configure(replicas=1, mounted=False)
+    up = ("up", "--detach", "--wait", "--no-deps", "supervisor")
     added = stack.checkout / "handlers" / "shop.py"
-    added.write_text("import a_package_that_nobody_installed\n")
-    try:
+
+    def build(text: str) -> None:
+        added.write_text(text)
         stack.compose("build", "supervisor")
-        assert "supervisor" in stack.refused(*beside)
-        assert old <= set(stack.containers("supervisor"))
-        ids = stack.enqueue("email", {"n": 1}, count=5)
-        wait_until(lambda: stack.statuses(ids) == {"done": 5}, 30.0, "the old replicas run jobs")
-    finally:
-        added.unlink()
-    stack.compose("build", "supervisor")
-    stack.compose(
-        "up", "--detach", "--wait", "--no-deps", "--scale", "supervisor=1", "supervisor"
-    )  # the broken ones go
+
+    def beside(running: set[str]) -> tuple[str, ...]:
+        return (*up, "--no-recreate", "--scale", f"supervisor={len(running) + 1}")
+
     old = set(stack.containers("supervisor"))
-    added.write_text("# another release\n")
-    stack.compose("build", "supervisor")
-    stack.compose(*beside)
+    build("# another release\n")
+    stack.compose(*beside(old))
     assert old <= set(stack.containers("supervisor"))
-    stack.compose("up", "--detach", "--wait", "--no-deps", "supervisor")
+    stack.compose(*up)
     new = set(stack.containers("supervisor"))
     assert len(new) == 1
     assert not old & new
+
+    try:
+        build("import a_package_that_nobody_installed\n")
+        assert "supervisor" in stack.refused(*beside(new))
+        assert new <= set(stack.containers("supervisor"))
+        ids = stack.enqueue("email", {"n": 1}, count=5)
+        wait_until(lambda: stack.statuses(ids) == {"done": 5}, 30.0, "the old replicas run jobs")
+    finally:
+        build("# another release\n")
+    stack.compose(*up)  # the broken one goes
+
+
+async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prometheus: Prometheus) -> None:
+    """The profile `broker`: an event of a transaction is on a subject of NATS, and by the consume role a job."""
+    stack.compose("--profile", "broker", "up", "--detach", "--wait", "nats", "relay")
+    [relay] = stack.containers("relay")
+    assert stack.inspect(relay)["State"]["Health"]["Status"] == "healthy"
+    client = await nats.connect(f"nats://{stack.host('nats')}:4222")
+    try:
+        js = client.jetstream()
+        await js.add_stream(name="ORDERS", subjects=["orders.>"])
+        stack.change(replicas=1, mounted=False, consume_url="nats://nats:4222", consume="orders.created=email")
+        for n in range(20):
+            stack.rows("select supervisor.publish('orders.created', jsonb_build_object('n', %s::int), key => 'k')", n)
+        done = "select count(*)::int from supervisor.history where kind = 'email'"
+        wait_until(lambda: stack.value(done) == 20, 60.0, "each event was a job, and is done")
+        wait_until(lambda: not stack.rows("select 1 from supervisor.outbox"), 30.0, "the relay has emptied the outbox")
+        assert stack.value("select count(*)::int from supervisor.inbox") == 20
+        assert (await js.stream_info("ORDERS")).state.messages == 20
+        ordered = await js.subscribe("orders.created", ordered_consumer=True)
+        assert [json.loads((await ordered.next_msg(timeout=10)).data)["n"] for _ in range(20)] == list(range(20))
+    finally:
+        await client.close()
+
+    # Its page is scraped under a name of its own, and a stop is heard.
+    query = 'supervisor_outbox_events_total{job="supervisor-relay",outcome="published"}'
+    wait_until(lambda: prometheus.values(query) == [20.0], 60.0, "what was published is in the series")
+    begun = time.monotonic()
+    stack.compose("--profile", "broker", "stop", "relay")
+    assert timed(begun) < within(10, busy_s=25)
+    assert stack.inspect(relay)["State"]["ExitCode"] == exit_codes.OK
+    stack.compose("--profile", "broker", "rm", "--force", "--stop", "relay", "nats")
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
@@ -342,12 +349,33 @@ def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> No
     wait_until(lambda: stack.statuses(ids).get("running", 0) >= 20, 20.0, "both run")
     stack.env["MAX_CONNECTIONS"] = "120"  # any change of the database's part of the file, or of its image
     stack.hang_up()
-    stack.change(replicas=1, deps=True, concurrency=100)
+    stack.change(deps=True, **SHARED_FLEET)
     assert stack.value("show max_connections") == "120"
     wait_until(lambda: stack.statuses(ids) == {"done": 100}, 120.0, "all are done")
     assert stack.value("select sum(crashes)::int from supervisor.jobs where id = any(%s)", ids) == 0
     cut = "select id, last_error from supervisor.jobs where id = any(%s) and last_error is not null"
     assert stack.rows(cut, ids) == []
+
+
+def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
+    """B06: orphans come to process 1, which reaps what it never started."""
+    stack.change(**SHARED_FLEET)
+    [container] = stack.containers("supervisor")
+    ids = stack.enqueue("d.litter", {"count": 5, "seconds": 0.5}, count=10)
+    wait_until(lambda: stack.statuses(ids) == {"done": 10}, 20.0, "all jobs are done")
+
+    def litter() -> list[str]:
+        listed = stack.docker("top", container, "-o", "pid,ppid,stat,comm").splitlines()[1:]
+        return [line for line in listed if "sleep" in line or line.split()[2].startswith("Z")]
+
+    wait_until(lambda: litter() == [], 10.0, "what they left has ended and was reaped")
+
+
+def test_a_service_that_is_given_too_little_grace_says_so_in_the_container(stack: Stack) -> None:
+    """B07: a drain limit of 60 s, and the shipped grace of 45 s."""
+    stack.change(**SHARED_FLEET)
+    [container] = stack.containers("supervisor")
+    wait_until(lambda: "grace.short" in stack.log(container), 30.0, "the warning is in the log")
 
 
 def test_a_job_that_takes_all_memory_is_charged_alone_and_the_container_goes_on(stack: Stack) -> None:
@@ -400,27 +428,6 @@ def test_a_stop_in_the_first_moments_is_heard(stack: Stack) -> None:
             assert stack.inspect(container)["State"]["ExitCode"] in (exit_codes.OK, 143)
         finally:
             stack.docker("rm", "--force", container)
-
-
-def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
-    """B06: orphans come to process 1, which reaps what it never started."""
-    stack.change(replicas=1, drain_timeout_s=60)  # the same as in the next test, which then starts nothing
-    [container] = stack.containers("supervisor")
-    ids = stack.enqueue("d.litter", {"count": 5, "seconds": 0.5}, count=10)
-    wait_until(lambda: stack.statuses(ids) == {"done": 10}, 20.0, "all jobs are done")
-
-    def litter() -> list[str]:
-        listed = stack.docker("top", container, "-o", "pid,ppid,stat,comm").splitlines()[1:]
-        return [line for line in listed if "sleep" in line or line.split()[2].startswith("Z")]
-
-    wait_until(lambda: litter() == [], 10.0, "what they left has ended and was reaped")
-
-
-def test_a_service_that_is_given_too_little_grace_says_so_in_the_container(stack: Stack) -> None:
-    """B07."""
-    stack.change(replicas=1, drain_timeout_s=60)
-    [container] = stack.containers("supervisor")
-    wait_until(lambda: "grace.short" in stack.log(container), 30.0, "the warning is in the log")
 
 
 def test_a_killed_container_is_taken_over_from_after_its_lease(stack: Stack, report: Callable[[str], None]) -> None:
