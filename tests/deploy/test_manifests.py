@@ -19,13 +19,24 @@ RELAY = "supervisor-relay"
 # Kinds that come with operators; Kubernetes itself has no schema for them.
 CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "ScaledObject", "TriggerAuthentication"}
 VERSIONS = ("1.30", "1.31", "1.32", "1.33", "1.34", "1.35", "1.37")
-# Without the caches, the tool parses all schemas again for each object, and all objects for each version.
+# Without the caches, the tool lists and parses all schemas again for each object, and all objects for each version.
 VALIDATE = """
 from functools import cache
 from kubernetes_validate import __main__, utils
+utils.all_versions = cache(utils.all_versions)
 utils.schema_contents = cache(utils.schema_contents)
 utils.resources_from_file = cache(utils.resources_from_file)
 raise SystemExit(__main__.main())
+"""
+# The tool imports 4,000 modules. Garbage collection and further processes would double its cost.
+CHECKOV = """
+import gc, os
+gc.disable()
+os.environ.update(CHECKOV_PARALLELIZATION_TYPE="none", CKV_SKIP_PACKAGE_UPDATE_CHECK="true")
+from checkov.main import Checkov
+code = Checkov().run()
+gc.freeze()
+raise SystemExit(code)
 """
 
 
@@ -64,7 +75,8 @@ def test_checkov_finds_nothing_that_is_not_excused(tmp_path: Path) -> None:
     for number, one in enumerate(objects):
         (tmp_path / f"{number}.yaml").write_text(yaml.safe_dump(one))
     shutil.copy(ROOT / "Dockerfile", tmp_path)
-    said = shipped.run(shipped.tool("checkov"), "--config-file", ROOT / "deploy" / "checkov.yaml", "-d", tmp_path)
+    python = Path(shipped.tool("checkov")).with_name("python")
+    said = shipped.run(python, "-c", CHECKOV, "--config-file", ROOT / "deploy" / "checkov.yaml", "-d", tmp_path)
     assert "Passed checks" in said
 
 
