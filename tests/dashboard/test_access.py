@@ -1,6 +1,5 @@
 """Access to the dashboard: authentication, allowed hosts, and which forms it accepts."""
 
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -60,17 +59,13 @@ def test_a_port_in_use_is_told_in_one_line(db: Database, dashboard: Start) -> No
 
 def test_a_missing_package_is_told_with_the_command_that_brings_it(db: Database) -> None:
     hidden = (
-        "import sys, importlib.util as u; real = u.find_spec\n"
-        "u.find_spec = lambda name, *rest: None if name in ('starlette', 'uvicorn') else real(name, *rest)\n"
-        "import importlib.util; importlib.util.find_spec = u.find_spec\n"
+        "import sys; sys.modules.update(starlette=None, uvicorn=None)\n"
         "sys.argv = ['supervisor', *sys.argv[1:]]\n"
         "from supervisor.cli.app import main; main()\n"
     )
     for command in ("dashboard", "run"):
         env = Service(db, dashboard_port="auto").env
-        done = subprocess.run(
-            [sys.executable, "-c", hidden, command], cwd=ROOT, env=env, capture_output=True, text=True, timeout=30
-        )
+        done = warm.run([sys.executable, "-c", hidden, command], cwd=ROOT, env=env, text=True, timeout=30)
         assert done.returncode == exit_codes.CONFIG, done.stderr
         assert " 'starlette>=" in done.stderr.splitlines()[-1]
         assert "Traceback" not in done.stderr

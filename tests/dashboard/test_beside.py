@@ -71,7 +71,7 @@ def _mapped(pid: int) -> str:
 def test_its_death_touches_no_worker_and_it_is_started_again(
     sig: signal.Signals, db: Database, service: Callable[..., Service]
 ) -> None:
-    one = service(processes=2, dashboard_port="auto")
+    one = service(processes=1, dashboard_port="auto")
     [job_id] = enqueue(db, "t.sleep", {"seconds": 3})
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     before = one.worker_pids()

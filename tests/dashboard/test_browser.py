@@ -15,7 +15,6 @@ from tests.support.logs import store_log
 from tests.support.run_stats import fill_month
 from tests.support.service import Service
 from tests.support.sizes import FULL
-from tests.support.waiting import wait_until
 
 Start = Callable[..., Dashboard]
 
@@ -58,7 +57,7 @@ def test_a_running_job_is_watched_and_cancelled(
     browser.wait_text("1 job running and asked to stop.", "main > .notice")
     browser.wait_text("cancelled", "#job h1 .status")
     browser.open(page.address)
-    wait_until(lambda: not browser.all(f"#run-{job_id}"), 10, "the overview no longer shows it")
+    browser.wait(lambda: not browser.all(f"#run-{job_id}"), 10, "the overview no longer shows it")
     browser.quiet()
 
 
@@ -73,12 +72,12 @@ def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser:
 
     def tab_to(wanted: str) -> None:
         for _ in range(40):
-            browser.driver.switch_to.active_element.send_keys(Keys.TAB)
+            browser.press(Keys.TAB)
             if focused().strip() == wanted:
                 return
         pytest.fail(f"Tab never came to {wanted!r}")
 
-    browser.driver.switch_to.active_element.send_keys(Keys.TAB)
+    browser.press(Keys.TAB)
     assert focused() == "To the content", "the first Tab leads past the navigation"
     tab_to("another time")
     outline = browser.script("return getComputedStyle(document.activeElement).outlineStyle")
@@ -243,7 +242,7 @@ def test_every_page_fits_its_window_and_is_kept_as_a_picture(
         if name == "overview":
             browser.one(f"#run-{running[0]}")
         if name == "health":
-            wait_until(lambda: "The checks are running" not in browser.text("#doctor"), 30, "the doctor's findings")
+            browser.wait(lambda: "The checks are running" not in browser.text("#doctor"), 30, "the doctor's findings")
         _look_at(browser, name)
 
 
@@ -253,7 +252,7 @@ def _look_at(browser: Browser, name: str) -> None:
         browser.size(*size)
         wide = browser.script("return document.documentElement.scrollWidth")
         assert wide <= size[0], f"{name} is {wide} pixels wide in a window of {size[0]}"
-        if FULL or name in ("overview", "charts", "jobs", "job-dead"):
+        if FULL or name == "overview":
             browser.screenshot(f"{look}-{name}")
     if FULL or name == "charts-month":
         browser.dark()

@@ -11,7 +11,6 @@ from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, gated, let_in, look
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
-from tests.support.waiting import wait_until
 
 Start = Callable[..., Dashboard]
 
@@ -41,7 +40,7 @@ def test_a_click_lets_the_next_of_a_dead_jobs_key_go(
     browser.screenshot("job-holds-its-key")
     browser.one("#orders button[value=release]").click()
     browser.wait_text("1 job no longer holding the ordering key", ".notice.good")
-    wait_until(lambda: not browser.all("#orders button[value=release]"), 10, "there is nothing to let go any more")
+    browser.wait(lambda: not browser.all("#orders button[value=release]"), 10, "there is nothing to let go any more")
     look(db.connect())
     assert let_in(db) == [second]
     again = page.order(id=str(first), order="release")

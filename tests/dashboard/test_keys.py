@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-from selenium.webdriver import ActionChains
 from selenium.webdriver.common.keys import Keys
 
 from tests.support.browser import Browser
@@ -15,7 +14,7 @@ Start = Callable[..., Dashboard]
 
 def press(browser: Browser, *keys: str) -> None:
     browser.one("#help:not([hidden])")  # the page's script has run
-    ActionChains(browser.driver).send_keys(*keys).perform()
+    browser.press(*keys)
 
 
 def test_a_job_is_found_and_retried_without_a_pointer(db: Database, dashboard: Start, browser: Browser) -> None:

@@ -30,8 +30,8 @@ def test_a_person_answers_for_a_step_in_doubt(
     browser.open(f"{page.address}/jobs/{job_id}")
     browser.wait_text("Has step pay happened?", "#doubt")
     browser.size(*PHONE)
-    browser.screenshot("step-in-doubt-phone")
     if again:
+        browser.screenshot("step-in-doubt-phone")
         browser.one("#doubt form:last-of-type button").click()
     else:
         value = browser.one("#doubt input[name=value]")

@@ -46,7 +46,7 @@ def test_a_database_that_is_away_is_told_and_found_again(db: Database, dashboard
         db.server.start()
     for path in PATHS:
         wait_until(lambda path=path: page.get(path).status_code == 200, 20, f"{path} is back")  # type: ignore[misc]
-    wait_until(lambda: not browser.all("#stale:not([hidden])"), 40, "the open page goes on by itself")
+    browser.wait(lambda: not browser.all("#stale:not([hidden])"), 40, "the open page goes on by itself")
     browser.quiet()
 
 

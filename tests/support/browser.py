@@ -10,10 +10,11 @@ TEST_FULL=1, and where the shell is not installed.
 import base64
 import os
 import shutil
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import pytest
 from selenium import webdriver
@@ -32,6 +33,8 @@ WIDE: Final = (1280, 900)
 PHONE: Final = (390, 844)
 TALLEST: Final = 4000
 CANARY: Final = "__canary"
+_LOOK_AGAIN_S: Final = 0.15
+T = TypeVar("T")
 
 
 class Browser:
@@ -45,13 +48,20 @@ class Browser:
         self.driver.get(address)
 
     def fresh(self) -> None:
-        """Remove what an earlier test has left."""
-        self.driver.get("about:blank")
+        """Remove what an earlier test has left.
+
+        Its last page stays until the next one is opened: its dashboard is gone, and a blank page in between would cost
+        a new renderer process.
+        """
         self.driver.execute_cdp_cmd("Network.clearBrowserCookies", {})
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
         self.driver.execute_cdp_cmd("Emulation.setScriptExecutionDisabled", {"value": False})
         self.size(*WIDE)
         self.log()
+
+    def press(self, *keys: str) -> None:
+        """Press keys, wherever the focus is."""
+        webdriver.ActionChains(self.driver).send_keys(*keys).perform()
 
     # -- how it looks -------------------------------------------------------------------
 
@@ -76,7 +86,8 @@ class Browser:
         SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         found = self.driver.execute_cdp_cmd("Page.getLayoutMetrics", {})["cssContentSize"]
         clip = {"x": 0, "y": 0, "width": found["width"], "height": min(found["height"], TALLEST), "scale": 1}
-        shot = self.driver.execute_cdp_cmd("Page.captureScreenshot", {"captureBeyondViewport": True, "clip": clip})
+        wanted = {"captureBeyondViewport": True, "clip": clip, "optimizeForSpeed": True}
+        shot = self.driver.execute_cdp_cmd("Page.captureScreenshot", wanted)
         path = SCREENSHOTS / f"{name}.png"
         path.write_bytes(base64.b64decode(shot["data"]))
         return path
@@ -91,7 +102,17 @@ class Browser:
         """The first such element, when there is one."""
         if found := self.all(selector):
             return found[0]
-        return wait_until(lambda: self.all(selector), deadline_s, f"{selector} on {self.driver.current_url}")[0]
+        return self.wait(lambda: self.all(selector), deadline_s, f"{selector} on {self.driver.current_url}")[0]
+
+    def wait(self, fact: Callable[[], T], deadline_s: float, what: str) -> T:
+        """As `wait_until`, with fewer looks: each one keeps three processes busy."""
+
+        def look() -> T:
+            if not (seen := fact()):
+                time.sleep(_LOOK_AGAIN_S)
+            return seen
+
+        return wait_until(look, deadline_s, what)
 
     def text(self, selector: str = "body") -> str:
         """The visible text of the first such element; empty while there is none."""
@@ -113,7 +134,7 @@ class Browser:
             return wanted in self.text(selector)
 
         try:
-            wait_until(shown, deadline_s, f"{wanted!r} in {selector}")
+            self.wait(shown, deadline_s, f"{wanted!r} in {selector}")
         except pytest.fail.Exception as failure:
             failure.add_note(f"It shows: {self.text(selector)}")
             raise
