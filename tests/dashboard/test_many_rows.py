@@ -118,7 +118,7 @@ def test_statistics_cannot_make_a_page_a_scan(statistics: str, db: Database) -> 
         with conn.transaction():
             conn.execute(PLANS)
             dashboard_sql.page(conn, db.schema, ask, before=10_000_000, limit=SIZE)
-    ids = fill(db, ROWS)
+    ids = fill(db, ROWS if FULL else ROWS // 10)  # a scan is counted however few rows it reads
     db.execute("select pg_stat_force_next_flush()")
     before = scans(db)
     with conn.transaction():
