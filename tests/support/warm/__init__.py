@@ -3,7 +3,8 @@
 The import is most of what a short command costs. `Popen`, `run` and `subprocess_exec` work like those of the
 standard library. They fork `python -c ...` and `python -m ...` of this repository's modules, and start all else anew.
 
-Each tree has a template of its own, such as those of other releases (tests/upgrade/releases.py).
+Each tree has templates of its own, such as those of other releases (tests/upgrade/releases.py). The cost of a fork
+grows with the template's memory. So plain services and commands come from a lean template, which is half as large.
 
 Always true: a program is started anew if its import could have another result: with two trees on its path, or with
 other values of variables that are read at the start. With TEST_FULL=1, every program is started anew.
@@ -47,6 +48,12 @@ PATIENCE: Final = "TEST_PATIENCE"
 """Names a variable of a command: JSON of limits in seconds, by module and name, that short forms do not wait out."""
 STARTS_OTHERS: Final = "TEST_STARTS_OTHERS"
 """Names a variable of a service that will replace its fork server. If it is set, the new ones are forks too."""
+LEAN: Final = "lean"
+_NEEDS_MORE: Final = {
+    *("demo", "doctor", "mcp", "dashboard", "relay", "consume"),
+    *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL"),
+}
+"""Words and variables of commands that would import more than the lean template has."""
 _ROOM: Final = "-" * 1000  # in the template's command line, so that a fork can write its own over it
 
 _PlainPopen: Final = subprocess.Popen
@@ -165,14 +172,15 @@ def _as_here(env: dict[str, str], tree: Path) -> bool:
     return not others and read_at_start(env) == read_at_start(dict(os.environ))
 
 
-templates: Final[dict[tuple[int, Path], socket.socket]] = {}
-"""The socket to the template of each tree, by the pid of the process that may use it."""
+templates: Final[dict[tuple[int, Path, bool], socket.socket]] = {}
+"""The socket to each template, by the pid of the process that may use it, its tree, and whether it is lean."""
 
 
 def fork(tree: Path, program: Program) -> int:
     """Start *program* from the template of *tree*, and return its pid."""
+    lean = program.words[1:3] == ["-m", "supervisor"] and not _NEEDS_MORE & {*program.words, *program.env}
     with _one_at_a_time:
-        template = _template(tree)
+        template = _template(tree, lean)
         program.send(template)
         answer = template.recv(100)
     if not answer:
@@ -180,14 +188,14 @@ def fork(tree: Path, program: Program) -> int:
     return int(answer)
 
 
-def _template(tree: Path) -> socket.socket:
-    """Start the template of *tree* if there is none. It ends when its socket is closed."""
-    key = (os.getpid(), tree)
+def _template(tree: Path, lean: bool) -> socket.socket:
+    """Start this template of *tree* if there is none. It ends when its socket is closed."""
+    key = (os.getpid(), tree, lean)
     if key not in templates:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             process = _PlainPopen(
-                [sys.executable, "-m", __name__, str(theirs.fileno()), _ROOM],
+                [sys.executable, "-m", __name__, str(theirs.fileno()), LEAN if lean else "whole", _ROOM],
                 cwd=tree,
                 pass_fds=[theirs.fileno()],
                 stdin=subprocess.DEVNULL,

@@ -3,37 +3,39 @@
 import contextlib
 import gc
 import importlib
-import pkgutil
 import socket
 import sys
 from pathlib import Path
 from typing import Final
 
-from tests.support.warm import ROOT, forks
+from tests.support.warm import LEAN, ROOT, forks
 
 _NOT_IMPORTED: Final = ("__main__", "preload", "django", "pytest", "pydantic_ai", "sqlalchemy")
 """Names of modules and packages that do something at their import, or bring much that the service never needs."""
-_IMPORTED_LATE: Final = (
+_NOT_IN_LEAN: Final = ("asyncpg", "brokers", "dashboard", "demo", "doctor", "mcp", "sentry", "testing")
+_IMPORTED_LATE: Final = ("encodings.ascii", "multiprocessing.popen_forkserver", "typer._click.decorators")
+"""What libraries import only when it is first used."""
+_DASHBOARD_IMPORTS_LATE: Final = (
     "anyio._backends._asyncio",
-    "encodings.ascii",
-    "multiprocessing.popen_forkserver",
-    "typer._click.decorators",
     "uvicorn.protocols.http.auto",
     "uvicorn.protocols.websockets.auto",
 )
-"""What libraries import only when it is first used."""
 
 
-def _serve(number: int) -> None:
+def _serve(number: int, lean: bool) -> None:
     """Import the service; then fork commands."""
     gc.disable()
     supervisor = importlib.import_module("supervisor")
-    for module in pkgutil.walk_packages(supervisor.__path__, "supervisor."):
-        if not set(module.name.split(".")) & set(_NOT_IMPORTED):
+    left_out = {*_NOT_IMPORTED, *(_NOT_IN_LEAN if lean else ())}
+    for path in sorted(Path(supervisor.__path__[0]).rglob("*.py")):
+        names = path.relative_to(supervisor.__path__[0]).with_suffix("").parts
+        if not left_out.intersection(names):
             with contextlib.suppress(ImportError):  # a library that is not installed here
-                importlib.import_module(module.name)
+                importlib.import_module(".".join(["supervisor", *names]).removesuffix(".__init__"))
     if Path.cwd() == ROOT:
         _prepare()
+        if not lean:
+            _prepare_dashboard()
     gc.freeze()  # no fork has to look through all that again
     gc.enable()
     forks.serve(socket.socket(fileno=number))
@@ -46,7 +48,6 @@ def _prepare() -> None:
     from typer.core import TyperArgument, TyperOption
 
     from supervisor.cli.app import app
-    from supervisor.dashboard.render import environment
     from supervisor.db import statements
     from supervisor.db.schema import migrate
     from supervisor.settings import Settings
@@ -68,9 +69,16 @@ def _prepare() -> None:
     migrate.functions_digest(statements.DEFAULT_SCHEMA)  # it keeps the rendered texts
     for name in statements.texts():
         statements.statement(name, statements.DEFAULT_SCHEMA)
+
+
+def _prepare_dashboard() -> None:
+    from supervisor.dashboard.render import environment
+
+    for name in _DASHBOARD_IMPORTS_LATE:
+        importlib.import_module(name)
     for name in environment().list_templates():
         environment().get_template(name)
 
 
 if __name__ == "__main__":
-    _serve(int(sys.argv[1]))
+    _serve(int(sys.argv[1]), sys.argv[2] == LEAN)

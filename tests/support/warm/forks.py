@@ -131,7 +131,7 @@ def keep_template() -> None:
     proc.adopt_orphans()
     _, template = _copy(serve)
     tree = Path(sys.modules["supervisor"].__path__[0]).resolve().parent
-    warm.templates[os.getpid(), tree] = template
+    warm.templates[os.getpid(), tree, True] = warm.templates[os.getpid(), tree, False] = template
     subprocess.Popen = warm.Popen
     uvloop.Loop.subprocess_exec = warm.subprocess_exec
     util.spawnv_passfds = lambda path, args, fds: warm.fork(tree, _helper(args, fds))
