@@ -18,8 +18,11 @@ from supervisor.adapters import Adapter
 from supervisor.errors import InvalidEvent, InvalidJob, SchemaMissing, UniqueConflict
 from supervisor.model.handler import Handler
 from supervisor.model.new_event import NewEvent
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import both
+
+pytestmark = shares_db
 
 
 def row(conn: Any, number: int) -> None:

@@ -47,10 +47,12 @@ from supervisor.schedules import (
     set_schedule,
     unset_schedule,
 )  # fmt: skip
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.every_connection import AUTOCOMMIT, CONNECTIONS, Run, Script, Write, enter, leave
 from tests.support.libraries import Async
+
+pytestmark = shares_db
 
 ENTRY = {
     "name": "nightly", "kind": "nightly", "cron": "0 3 * * *", "tz": "Europe/Paris", "missed": 1, "payload": {},
@@ -157,7 +159,6 @@ SCRIPTS = {
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.__name__)
-@cases_share_db
 def test_every_function_takes_every_connection(shop: Database, run: Run, script: Any) -> None:
     shop.rows("select supervisor.declare_schedules('{nightly}', %s::jsonb, 60)", [json.dumps([ENTRY])])
     run(shop, script)
@@ -165,7 +166,6 @@ def test_every_function_takes_every_connection(shop: Database, run: Run, script:
     assert shop.rows(asked) == [found]
 
 
-@cases_share_db
 def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -> None:
     seen: list[bool] = []
 
@@ -183,7 +183,6 @@ def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -
     assert shop.value("select count(*)::int from supervisor.inbox") == 1
 
 
-@cases_share_db
 def test_an_error_is_the_same_whatever_sent_the_statement(shop: Database, run: Run) -> None:
     def unmigrated(conn: Any, _: Write) -> Script:
         with pytest.raises(SchemaMissing):
@@ -227,7 +226,6 @@ def test_what_is_no_connection_is_refused_alike(conn: Any) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in CONNECTIONS if "session" not in name and name != "asyncpg"])
-@cases_share_db
 def test_the_end_of_a_job_is_heard_on_every_connection(shop: Database, name: str) -> None:
     """The end must arrive by notification: a waiter polls after 5 s at the earliest."""
     job = enqueue(shop.connect(), "k")

@@ -10,8 +10,11 @@ from sqlalchemy.orm import Session
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import InvalidJob, UniqueConflict
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async
+
+pytestmark = shares_db
 
 OPTIONS: dict[str, Any] = {
     "unique_key": "é'\"{}\\", "unique_for": 60, "unique_states": ["queued", "done"],

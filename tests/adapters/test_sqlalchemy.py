@@ -11,8 +11,11 @@ from supervisor.adapters import Adapter
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
 from supervisor.model.handler import Handler
 from supervisor.model.new_event import NewEvent
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async, both
+
+pytestmark = shares_db
 
 ROW = text("insert into business values (:id)")
 drivers = pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])

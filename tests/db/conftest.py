@@ -1,4 +1,4 @@
-"""The cases of a parametrized test may share a database (shared.py)."""
+"""The tests of a file may share a database (shared.py)."""
 
 from tests.db.shared import db, shared_dbs
 

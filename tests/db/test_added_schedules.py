@@ -14,10 +14,13 @@ from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.runtime import encryption
 from supervisor.schedules import add_schedule, remove_schedule, run_schedule, schedules, set_schedule
+from tests.db.shared import own_db, shares_db
 from tests.db.test_cron import declare, due_now, entry, look
 from tests.db.test_plans import buffers
 from tests.support.database import Database
 from tests.support.queue import stored
+
+pytestmark = shares_db
 
 
 def test_a_schedule_for_each_customer(db: Database) -> None:
@@ -122,6 +125,7 @@ def test_payloads_are_encrypted_where_there_are_keys(db: Database, monkeypatch: 
     assert json.loads(encryption.open_(json.dumps(stored(db, job)["payload"]))) == {"secret": 4711}
 
 
+@own_db
 def test_a_look_reads_few_of_many_schedules(db: Database) -> None:
     db.execute(
         "insert into supervisor.schedule (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes,"
@@ -135,6 +139,7 @@ def test_a_look_reads_few_of_many_schedules(db: Database) -> None:
     assert buffers(conn, lambda conn: conn.execute(text, {"most": 1000})) < 30
 
 
+@own_db
 @pytest.mark.parametrize("analyzed", [False, True])
 def test_firing_one_schedule_does_not_read_all_that_are_due_with_it(db: Database, analyzed: bool) -> None:
     db.execute("select supervisor.add_schedule('n' || n, 'k', '* * * * *') from generate_series(1, 500) n")

@@ -6,9 +6,11 @@ from typing import Any
 import pytest
 
 from supervisor.model.backoff import Backoff
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, stored
+
+pytestmark = shares_db
 
 
 def delays(db: Database, attempts: int, base: float, cap: float, times: int = 300) -> tuple[float, float]:
@@ -23,7 +25,6 @@ def delays(db: Database, attempts: int, base: float, cap: float, times: int = 30
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("attempts", [15, 47, 400, 4000, 2**30])
-@cases_share_db
 def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, attempts: int) -> None:
     """B36: limit of attempts 5,000, cap 1 h: queued again, within the cap and its jitter, the error recorded."""
     [job] = enqueue(db.connect(), max_attempts=min(2**31 - 1, max(5000, attempts)))
@@ -47,7 +48,6 @@ def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, att
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("attempts", [1, 1000])
-@cases_share_db
 def test_no_base_and_no_cap_makes_a_delay_that_cannot_be_stored(
     db: Database, base: float, cap: float, most: float, attempts: int
 ) -> None:
@@ -74,7 +74,6 @@ def test_the_delay_is_spread_over_half_to_one_and_a_half_of_what_the_library_say
         for delay in (-1.0, -1e300, 0.0, 1e300, math.inf, math.nan, 1e-9)
     ],
 )
-@cases_share_db
 def test_a_delay_of_any_size_leaves_the_job_queued_and_its_batch_settled(
     db: Database, event: str, delay: float
 ) -> None:

@@ -11,8 +11,11 @@ import pytest
 from supervisor import NewJob
 from supervisor.client.enqueueing import enqueue
 from supervisor.errors import InvalidJob
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder
+
+pytestmark = shares_db
 
 REFUSED: dict[str, tuple[str, object]] = {
     "run_at is before time": ("run_at", "-infinity"),

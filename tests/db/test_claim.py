@@ -16,6 +16,7 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Lane, Mark
 from supervisor.db.statements import statement
 from supervisor.worker.lane_marks import LOOKBACK_S, LaneMarks
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import (
     Held,
@@ -33,6 +34,8 @@ from tests.support.queue import (
 )
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
+
+pytestmark = shares_db
 
 A, B = Lane("a", 0), Lane("b", 0)
 STATISTICS = ("absent", "fresh", "misleading")
@@ -64,6 +67,7 @@ def set_statistics(db: Database, state: str, fill_it: Any) -> None:
 # -- limits -------------------------------------------------------------------------------------
 
 
+@own_db
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("planner", ["as it is", "no hash, merge, material"])
 @pytest.mark.parametrize("statistics", STATISTICS)
@@ -375,6 +379,7 @@ def _updates(conn: psycopg.Connection[Any]) -> tuple[int, int]:
     return int(row[0]), int(row[1])
 
 
+@own_db
 @pytest.mark.pg("15", "16", "18")
 def test_a_claim_writes_no_index_entry(db: Database) -> None:
     """Every claim is a HOT update, with an old snapshot held elsewhere too."""

@@ -11,10 +11,13 @@ from supervisor import handler
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import ClaimedJob, Lane, Mark
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.queue import Holder, close_session, enqueue
 from tests.support.waiting import wait_until_async
+
+pytestmark = shares_db
 
 
 async def claim(db: Database, session: int, job: int) -> ClaimedJob | None:

@@ -17,7 +17,10 @@ from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries.schedules import Fired, NextDue, Open
 from supervisor.errors import InvalidSchedule
 from supervisor.model.cron import CronEntry, Due, Timetable
+from tests.db.shared import shares_db
 from tests.support.database import Database
+
+pytestmark = shares_db
 
 SECOND = timedelta(seconds=1)
 

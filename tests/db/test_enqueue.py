@@ -22,10 +22,12 @@ from psycopg.rows import dict_row
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
 from supervisor.model.handler import Handler
-from tests.db.shared import cases_share_db
+from tests.db.shared import own_db, shares_db
 from tests.support import warm
-from tests.support.database import Database
+from tests.support.database import SHOP, Database
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 ROOT = Path(__file__).parents[2]
 JOBS = "select count(*)::int from supervisor.job"
@@ -45,7 +47,7 @@ def mail() -> Handler[...]:
 
 @pytest.fixture
 def business(db: Database) -> Database:
-    db.execute("create table business (id int primary key)")
+    db.execute(SHOP)
     return db
 
 
@@ -148,6 +150,7 @@ def test_a_connection_in_pipeline_mode_works(db: Database, mail: Handler[...]) -
     assert db.value(JOBS) == 2 * 2002
 
 
+@own_db
 @pytest.mark.parametrize("threshold", [None, 0])
 def test_statements_are_prepared_where_the_connection_says_so(
     db: Database, mail: Handler[...], threshold: int | None
@@ -242,7 +245,6 @@ CHOICES: list[dict[str, Any]] = [
 @pytest.mark.parametrize(
     "chosen", [*([one] for one in CHOICES), CHOICES], ids=lambda c: "+".join(n for d in c for n in d)
 )
-@cases_share_db
 def test_a_bulk_is_stored_alike_however_it_is_sent(db: Database, chosen: list[dict[str, Any]]) -> None:
     """COPY sends only the columns in which some job differs from the default."""
     conn = db.connect()
@@ -599,6 +601,7 @@ def callers(business: Database) -> Iterator[subprocess.Popen[str]]:
         launcher.kill()
 
 
+@own_db
 def test_killed_callers_leave_a_job_exactly_where_they_left_a_row(
     business: Database, callers: subprocess.Popen[str]
 ) -> None:

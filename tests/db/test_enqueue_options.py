@@ -9,9 +9,11 @@ from psycopg import pq
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.errors import InvalidHandler, InvalidJob, UniqueConflict
-from tests.db.shared import cases_share_db
-from tests.support.database import Database
+from tests.db.shared import shares_db
+from tests.support.database import SHOP, Database
 from tests.support.queue import Conn, Holder
+
+pytestmark = shares_db
 
 PASS = "select let_in from supervisor.pass_gates('1970-01-01', 10000)"
 WAITING = "select id, waits_for from supervisor.jobs where waits_for is not null order by id"
@@ -43,7 +45,6 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("name", OPTIONS)
-@cases_share_db
 async def test_every_way_stores_the_same(db: Database, conn: Conn, name: str) -> None:
     options = OPTIONS[name]
     for _ in range(2):
@@ -151,7 +152,6 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize(("bad", "field", "text"), REFUSED, ids=[text[:50] for _, _, text in REFUSED])
-@cases_share_db
 async def test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing(
     db: Database, bad: dict[str, Any], field: str, text: str
 ) -> None:
@@ -326,7 +326,7 @@ def test_what_a_dead_part_means_is_the_last_jobs_choice(db: Database, conn: Conn
 def test_a_batch_is_whole_or_not_at_all(db: Database) -> None:
     held = enqueue(db.connect(), "old", unique_key="k")
     conn = db.connect(autocommit=False)
-    conn.execute("create table business (id int)")
+    conn.execute(SHOP)
     for jobs, then in (
         ([NewJob("part"), NewJob("part", unique_key="k")], NewJob("sum")),
         ([NewJob("part")], NewJob("sum", unique_key="k")),

@@ -10,10 +10,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, enqueue, stored, sweep
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 COUNT = "select count(*)::int from supervisor.job"
 
@@ -89,7 +91,6 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("bad", "text"), REFUSED, ids=[text for _, text in REFUSED])
-@cases_share_db
 def test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload(
     db: Database, conn: Conn, bad: dict[str, Any], text: str
 ) -> None:

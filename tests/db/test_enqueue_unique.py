@@ -12,10 +12,12 @@ import pytest
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import UniqueConflict
-from tests.db.shared import cases_share_db
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, stored
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 JOBS = "select count(*)::int from supervisor.job"
 HOLDS = "select unique_key, job_id, states from supervisor.unique_hold order by 1"
@@ -83,7 +85,6 @@ ALL = ("queued", "running", "done", "dead", "cancelled")
     [("queued",), ("running",), ("queued", "running"), ("done",), ("queued", "running", "dead"), ("cancelled",), ALL],
     ids="+".join,
 )
-@cases_share_db
 def test_a_key_is_taken_in_its_states_and_no_other(
     db: Database, conn: Conn, states: tuple[Any, ...], state: str
 ) -> None:
@@ -204,7 +205,6 @@ WAYS: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("other_commits", [True, False])
 @pytest.mark.parametrize("of_b", WAYS)
 @pytest.mark.parametrize("of_a", ["for", "queued"])
-@cases_share_db
 def test_a_key_waits_for_the_transaction_that_has_it(db: Database, of_a: str, of_b: str, other_commits: bool) -> None:
     """B34, with any options: an enqueue never answers "exists already" for a job that is then rolled back."""
     a, b = db.connect(autocommit=False), db.connect()
@@ -285,6 +285,7 @@ def test_replace_finds_a_job_whose_key_was_taken_while_it_ran(db: Database, conn
     assert enqueue(conn, "fifth", unique_key="k").created == (not way)
 
 
+@own_db
 def test_bulks_of_all_ways_with_keys_in_common_never_deadlock(db: Database) -> None:
     stop = threading.Event()
 

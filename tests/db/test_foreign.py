@@ -12,9 +12,12 @@ from supervisor.db.queries.worker import Lane, Mark, epoch_us, numbers, quoted
 from supervisor.db.statements import statement
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.worker.lane_marks import LaneMarks
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
 from tests.support.queues import limit
+
+pytestmark = shares_db
 
 DEFAULT, SUSPECTS = Lane("default", 0), Lane("default", 1000)
 THEIRS = ("theirs",)
@@ -117,6 +120,7 @@ def test_behind_many_later_foreign_jobs_it_is_looked_again_when_they_are_due(db:
         assert 50 < next_s <= 101
 
 
+@own_db
 @pytest.mark.timeout(120)
 async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database, link: Link) -> None:
     """The backlog of another service lies ahead of our jobs. The test counts the rows that claims fetch."""

@@ -14,7 +14,7 @@ from datetime import timedelta
 import pytest
 
 from supervisor import enqueue as insert
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import at_gate, bring_notes, gated, let_in, look
 from tests.support.queue import (
@@ -33,6 +33,8 @@ from tests.support.queue import (
 )
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+
+pytestmark = shares_db
 
 SECOND = timedelta(seconds=1)
 
@@ -186,7 +188,6 @@ def test_a_child_is_added_while_its_parents_ack_is_not_committed(db: Database) -
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("end", ["cancelled", "dead", "replaced and cancelled", "rescheduled and cancelled", "swept"])
-@cases_share_db
 def test_nobody_waits_for_a_parents_end_that_is_not_committed(db: Database, end: str) -> None:
     """The server follows the versions of a row that was updated and then deleted, and may wait despite SKIP LOCKED.
     A check of the gates and the end of a job must not deadlock there."""

@@ -13,7 +13,7 @@ import pytest
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Lane
-from tests.db.shared import cases_share_db
+from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import Explained, as_large_as, buffers, faults, nodes
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, let_in, look
@@ -31,6 +31,8 @@ from tests.support.queue import (
     work,
 )
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 SECOND = timedelta(seconds=1)
 
@@ -306,7 +308,6 @@ def test_jobs_of_a_rate_start_one_by_one_and_never_sooner_than_that(db: Database
 
 
 @pytest.mark.parametrize("end", ["ack", "done", "failed", "released", "dead", "interrupted", "crashed"])
-@cases_share_db
 def test_the_start_of_a_run_counts_however_it_ends(db: Database, worker: Holder, end: str) -> None:
     first, second = (gated(worker.conn, rate=("r", 10, MINUTE)) for _ in range(2))
     look(worker.conn)
@@ -432,7 +433,6 @@ def test_a_parent_that_runs_again_is_waited_for(db: Database, worker: Holder) ->
 
 @pytest.mark.parametrize("before", [False, True], ids=["dies while waited for", "is dead when asked for"])
 @pytest.mark.parametrize("failed", ["hold", "cancel", "run"])
-@cases_share_db
 def test_a_dead_parent_holds_or_cancels_or_is_passed_over(
     db: Database, worker: Holder, failed: str, before: bool
 ) -> None:
@@ -513,6 +513,7 @@ def test_a_cancelled_child_waits_for_its_parents_again_when_it_is_retried(db: Da
     started(worker, child)
 
 
+@own_db
 def test_a_child_of_thousands_costs_each_end_little(db: Database, worker: Holder) -> None:
     """If each end read all parents, the cost would be quadratic."""
     parents = [
@@ -626,6 +627,7 @@ def fill(db: Database, waiting: int) -> None:
     )
 
 
+@own_db
 def test_a_hundred_thousand_that_wait_cost_claims_nothing(db: Database, worker: Holder) -> None:
     def costs() -> tuple[int, int]:
         enqueue(worker.conn, 6)
@@ -643,6 +645,7 @@ def test_a_hundred_thousand_that_wait_cost_claims_nothing(db: Database, worker: 
         assert max(with_them) <= 1.5 * max(without) + 10, (before, after)
 
 
+@own_db
 @pytest.mark.pg("15")
 @pytest.mark.parametrize("statistics", ["absent", "fresh", "misleading"])
 def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> None:

@@ -9,7 +9,10 @@ from psycopg.rows import dict_row
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.client.enqueueing import COPY_ABOVE
+from tests.db.shared import shares_db
 from tests.support.database import Database
+
+pytestmark = shares_db
 
 MAIL = {"queue": "mail", "priority": -5, "max_attempts": 5, "max_crashes": 1}
 USUAL = {"queue": "default", "priority": 0, "max_attempts": 20, "max_crashes": 3}

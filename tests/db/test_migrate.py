@@ -14,7 +14,7 @@ from supervisor.db import statements
 from supervisor.db.schema import migrate as migrate_module
 from supervisor.db.schema.migrate import Installed, MigrationReport, check_version, known_version, migrate
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, new_session_id, open_session, work
 from tests.support.sizes import FULL
@@ -145,7 +145,7 @@ def test_a_name_that_needs_thinking_about_is_refused_before_anything_is_sent(can
     "name",
     ["'", '"', ";", "--", "$$", "\\", ".", "\n", "%", "{schema}", "select", "Ü", "a" * 128, "{", "}", "\t", "NULL"],
 )
-@cases_share_db
+@shares_db
 def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, name: str) -> None:
     """B40: names are values, in arrays, notifications and registries alike."""
     from supervisor.db.queries.worker import Lane

@@ -8,8 +8,11 @@ import pytest
 from supervisor import cancel_jobs
 from supervisor.errors import InvalidJob
 from supervisor.needs import close_need, needs, open_need
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, stored
+
+pytestmark = shares_db
 
 
 def look(db: Database) -> int:

@@ -15,12 +15,14 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.worker import Lane, Mark
-from tests.db.shared import cases_share_db
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.pace import most_in_a_period, starts_of
 from tests.support.queue import Claim, Conn, Holder, enqueue, work
 from tests.support.queues import count, limit, settings
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 Q = (Lane("q", 0),)
 BOTH = (Lane("q", 0), Lane("other", 0))
@@ -85,7 +87,6 @@ class Clockwork:
         ("unset_queue('q', what => 'pause')", "what is 'pause', must be max_running, max_per_worker or rate"),
     ],
 )
-@cases_share_db
 def test_bad_rates_are_refused_before_any_write(db: Database, call: str, text: str) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue) as refused:
         db.execute(f"select supervisor.{call}")
@@ -124,7 +125,6 @@ def test_each_limit_is_set_and_taken_away_without_the_other(db: Database) -> Non
 @pytest.mark.parametrize(
     ("most", "period_s"), [(1, 1), (3, 1), (10, 1), (50, 1), (51, 1), (400, 1), (3000, 10), (7, 3600)]
 )
-@cases_share_db
 def test_under_saturation_no_period_has_more_and_each_has_nearly_all(db: Database, most: int, period_s: int) -> None:
     """Each claimer is up to 20 ms late, and starts the allowed number of jobs or fewer."""
     rate(db, most, period_s)
@@ -279,6 +279,7 @@ def test_whoever_finds_another_claim_in_the_queue_looks_again_soon(db: Database)
         assert (claim.next_s or 9.0) < 0.1
 
 
+@own_db
 def test_an_old_snapshot_elsewhere_slows_no_claim_of_a_queue_with_a_rate(db: Database) -> None:
     """Each claim writes a row; the dead ones pile up behind the one that counts."""
     from tests.db.test_plans import buffers

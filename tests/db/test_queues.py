@@ -15,7 +15,7 @@ from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries.worker import Lane, Mark, numbers, quoted
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.db.statements import statement
-from tests.db.shared import cases_share_db
+from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import as_large_as, buffers
 from tests.support.database import Database
 from tests.support.queue import (
@@ -35,6 +35,8 @@ from tests.support.queue import (
 from tests.support.queues import count, counted, limit, settings
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+
+pytestmark = shares_db
 
 Q = (Lane("q", 0), Lane("q", SUSPECTS))
 BOTH = (Lane("q", 0), Lane("other", 0))
@@ -97,7 +99,6 @@ def test_a_worker_holds_no_more_jobs_of_a_queue_than_it_may(db: Database) -> Non
         ("resume_queue(null)", "queue must be 1 to 128 bytes long, not null"),
     ],
 )
-@cases_share_db
 def test_bad_settings_are_refused_before_any_write(db: Database, call: str, text: str) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue) as refused:
         db.execute(f"select supervisor.{call}")
@@ -406,6 +407,7 @@ def test_the_mark_of_a_paused_or_full_lane_stays_before_its_jobs(db: Database) -
     assert worker.claim(10, lanes=BOTH, marks=claim.marks, lookback_s=0.25).ids == [left]
 
 
+@own_db
 @pytest.mark.parametrize("state", ["paused", "full"])
 def test_a_hundred_thousand_jobs_that_may_not_run_cost_claims_nothing(db: Database, state: str) -> None:
     """Compares the pages of claims from their queue and from another one, with and without the backlog."""

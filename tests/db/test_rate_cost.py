@@ -9,10 +9,12 @@ import pytest
 
 from supervisor.db.queries.worker import note_spent_sync
 from supervisor.db.statements import statement
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
 from tests.support.queue import Held, Holder
+
+pytestmark = shares_db
 
 RATE = ("r", 100_000, MINUTE)  # so 1,000 take 0.6 s
 
@@ -60,7 +62,6 @@ def test_the_next_start_waits_for_what_the_last_one_cost(db: Database, worker: H
     [(20_000, 12.0), (10_000, 6.0), (5_000, 3.0), (0, None), (500_000, 300.0), (2**62, 600.0)],
 )
 @pytest.mark.parametrize("end", ["ack", "failed"])
-@cases_share_db
 def test_what_a_run_really_cost_counts_from_its_end(
     db: Database, worker: Holder, spent: int, waits_s: float | None, end: str
 ) -> None:

@@ -3,7 +3,10 @@
 import json
 from typing import Any
 
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
+
+pytestmark = shares_db
 
 AT = "select supervisor.receive('c', %s, %s)"
 
@@ -37,6 +40,7 @@ def test_what_was_noted_by_its_id_alone_counts_for_every_source(db: Database) ->
     ]  # fmt: skip
 
 
+@own_db
 def test_a_large_inbox_is_never_read_through(db: Database) -> None:
     """Plans are cached while the tables are empty."""
     conn = db.connect()

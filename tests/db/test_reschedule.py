@@ -8,10 +8,13 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from supervisor.db.queries.worker import Lane
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import DEFAULT, Holder, enqueue, stored
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+
+pytestmark = shares_db
 
 MOVE = "select id, run_at from supervisor.reschedule_job(%s, %s, %s)"
 

@@ -12,10 +12,13 @@ from supervisor import Results, cancel_jobs, result_of, retry_jobs
 from supervisor.db.queries.worker import numbers, texts
 from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, enqueue, expire, reap, stored, sweep
 from tests.support.roles import Roles
 from tests.support.waiting import wait_until, wait_until_async
+
+pytestmark = shares_db
 
 
 def finish(holder: Holder, *jobs: Held, value: str = '{"a": 1}', for_s: float = 3600.0, keep: int = 1) -> list[int]:
@@ -114,6 +117,7 @@ def test_results_and_waiters_past_their_time_go(db: Database) -> None:
     assert db.rows("select waiter from supervisor.awaited") == [("w",)]
 
 
+@own_db
 def test_progress_is_fenced_and_hot(db: Database) -> None:
     one, other = Holder(db), Holder(db)
     enqueue(one.conn)
@@ -244,6 +248,7 @@ def test_an_end_waits_for_one_who_registers_and_then_sees_it(db: Database) -> No
     assert heard(waits) == [("w", str(job.id))]
 
 
+@own_db
 async def test_results_of_many_jobs_are_asked_for_together(db: Database) -> None:
     """One connection, whatever the number of waiters; and a wait that is given up leaves nothing behind."""
     one = Holder(db)
@@ -269,6 +274,7 @@ async def test_results_of_many_jobs_are_asked_for_together(db: Database) -> None
     assert given_up.cancelled()
 
 
+@own_db
 def test_a_producer_may_wait_and_see_no_table(db: Database, roles: Roles) -> None:
     one = Holder(db)
     enqueue(one.conn)
@@ -307,6 +313,7 @@ def test_the_sql_function_goes_on_from_its_edge(db: Database) -> None:
             db.rows(f"select * from supervisor.{call}")
 
 
+@own_db
 def test_no_statement_reads_more_than_its_window(db: Database) -> None:
     """A filter that fits few rows of many: each call looks at 20,000 rows and says where to go on."""
     db.execute("insert into supervisor.job (kind) select 'a' from generate_series(1, 45000)")

@@ -9,8 +9,11 @@ import psycopg
 import pytest
 
 from supervisor.db.statements import statement
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, close_session, enqueue, expire, reap, stored
+
+pytestmark = shares_db
 
 DAY_S = 86400.0
 

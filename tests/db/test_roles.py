@@ -14,7 +14,7 @@ from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, RolesRefused, names
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.new_job import NewJob
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder
 from tests.support.roles import Roles
@@ -267,7 +267,7 @@ def test_functions_of_a_newer_release_keep_the_rights_it_gave(db: Database, role
 
 
 @pytest.mark.parametrize("prefix", ["", "pg_mine", 'a"b', "Shop", "x" * 55, "1st", "a b"])
-@cases_share_db
+@shares_db
 def test_a_prefix_that_needs_thinking_about_is_refused(db: Database, prefix: str) -> None:
     with pytest.raises(InvalidJob, match="role_prefix"):
         migrate(db.conninfo, role_prefix=prefix)

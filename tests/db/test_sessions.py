@@ -13,7 +13,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import Ack, Lane, Mark
 from supervisor.db.schema.constants import SUSPECTS
 from supervisor.model.outcome import Outcome
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import (
     DEFAULT,
@@ -33,6 +33,8 @@ from tests.support.queue import (
     sweep,
     work,
 )
+
+pytestmark = shares_db
 
 LOW = Mark()
 WAITS_FOR_LOCK = "select wait_event_type from pg_stat_activity where pid = %s"
@@ -490,7 +492,6 @@ def test_a_lost_machine_charges_no_job_that_had_to_wait_for_a_slot(db: Database)
 
 
 @pytest.mark.parametrize("event", ["crashed", "suspect", "lost", "lost while it waited", "released", "interrupted"])
-@cases_share_db
 def test_a_job_that_allows_no_crash_never_starts_again_after_one(db: Database, event: str) -> None:
     """This also holds if several jobs ran in the dead worker, and any of them may have killed it."""
     [job] = enqueue(db.connect(), max_crashes=0)

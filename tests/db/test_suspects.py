@@ -11,9 +11,12 @@ from supervisor.db.connections.link import Link, connect
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.worker import Ack, Lane, Mark, Settlement
 from supervisor.model.outcome import Outcome
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, new_session_id, settle, work
 from tests.support.waiting import wait_until
+
+pytestmark = shares_db
 
 LEVELS = ("serializable", "repeatable read")
 SHOW = b"select current_setting('transaction_isolation')"

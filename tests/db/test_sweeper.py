@@ -14,8 +14,11 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Lane, Mark
 from supervisor.parent.maintenance.sweeper import REST_S, Sweeper, TickReport
 from supervisor.settings import Settings
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, enqueue, expire, stored
+
+pytestmark = shares_db
 
 LANE = Lane("default", 0)
 

@@ -13,8 +13,11 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
 from supervisor.parent.reporting.throughput import MOST_KEPT, Figure, Throughput
 from supervisor.runtime.clock import DbClock
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.proxy import Proxy
+
+pytestmark = shares_db
 
 Totals = dict[Figure, float]
 

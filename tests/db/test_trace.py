@@ -17,7 +17,10 @@ from supervisor import NewJob, enqueue, enqueue_many, handler
 from supervisor.client import tracing
 from supervisor.errors import UniqueConflict
 from supervisor.model.job_options import Enqueued
+from tests.db.shared import shares_db
 from tests.support.database import Database
+
+pytestmark = shares_db
 
 
 class Spans:

@@ -20,7 +20,7 @@ from hypothesis.stateful import (
 )
 
 from supervisor.testing.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
-from tests.db.shared import cases_share_db
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import (
     DEFAULT,
@@ -39,6 +39,8 @@ from tests.support.queue import (
     work,
 )
 from tests.support.sizes import FULL
+
+pytestmark = shares_db
 
 MOVES = sorted(TRANSITIONS, key=lambda move: (move[0].value, move[1].value))
 #: Events that the database makes out of another when the counts say so.
@@ -125,7 +127,6 @@ def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: J
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize(("status", "event"), MOVES, ids=[f"{status}-{event}" for status, event in MOVES])
-@cases_share_db
 def test_the_database_makes_the_move_that_the_table_says(db: Database, status: Status, event: JobEvent) -> None:
     job_id, holder, held = make(db, status, event)
     _, attempts, crashes = facts(db, job_id)
@@ -160,7 +161,6 @@ def test_the_table_knows_every_event_that_a_run_may_report() -> None:
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
-@cases_share_db
 def test_a_run_that_was_cancelled_never_goes_back_to_the_queue(db: Database, event: JobEvent) -> None:
     """An operator's cancel holds whatever the run reports; a run that succeeded is done."""
     job_id, holder, held = make(db, Status.RUNNING, event)
@@ -185,7 +185,6 @@ def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Datab
 
 
 @pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
-@cases_share_db
 def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: JobEvent) -> None:
     """A result counts once: neither an earlier run of the job nor another worker may write it (B14)."""
     job_id, holder, held = make(db, Status.RUNNING, event)

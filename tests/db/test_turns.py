@@ -10,9 +10,12 @@ import pytest
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.errors import InvalidHandler
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import bring_notes, look
 from tests.support.queue import Holder
+
+pytestmark = shares_db
 
 
 @pytest.fixture

@@ -28,6 +28,7 @@ create table effects (
     note    text not null default ''
 )
 """  # no unique index: a job that runs twice must show
+SHOP: Final = "create table if not exists business (id int primary key)"  # a table of the caller's own
 
 _numbers = itertools.count(1)
 Row = tuple[Any, ...]

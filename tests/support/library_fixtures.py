@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, create_engine
 
-from tests.support.database import Database
+from tests.support.database import SHOP, Database
 from tests.support.libraries import DJANGO_NAMES, Async, address, url
 
 
 @pytest.fixture
 def shop(db: Database) -> Database:
-    db.execute("create table if not exists business (id int primary key)")
+    db.execute(SHOP)
     return db
 
 

@@ -5,9 +5,10 @@ from collections.abc import Iterator
 import pytest
 
 from supervisor.model.handler import _registry
+from tests.db.shared import db, shared_dbs
 from tests.support.library_fixtures import django_conn, engine, open_async, shop
 
-__all__ = ["django_conn", "engine", "open_async", "shop"]
+__all__ = ["db", "django_conn", "engine", "open_async", "shared_dbs", "shop"]
 
 
 @pytest.fixture(autouse=True)

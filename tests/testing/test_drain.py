@@ -13,8 +13,11 @@ from sqlalchemy.orm import Session
 from supervisor import Backoff, Cancel, Job, NewJob, Retry, Snooze, enqueue, enqueue_many, handler
 from supervisor.queues import pause_queue, resume_queue
 from supervisor.testing import assert_enqueued, drain, run_job
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async
+
+pytestmark = shares_db
 
 
 @pytest.fixture

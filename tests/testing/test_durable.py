@@ -14,8 +14,11 @@ from supervisor import Job, enqueue, handler, result_of, signal
 from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import JobsFailed, SignalTimeout
 from supervisor.testing import Ran, assert_enqueued, drain, run, run_async
+from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async
+
+pytestmark = shares_db
 
 calls: list[str] = []
 

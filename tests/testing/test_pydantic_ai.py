@@ -17,13 +17,17 @@ from pydantic_ai.models.function import AgentInfo, FunctionModel
 from supervisor import Job, Snooze, enqueue, handler, result_of, signal
 from supervisor.pydantic_ai import JobDurability, steps_of
 from supervisor.testing import drain
+from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.service import Service
+
+pytestmark = shares_db
 
 ANSWER = "tools: [10.5, 'go on', '12 paid back']"
 DID = ("thought 0", "weighed", "expert", "thought 1", "asked", "refunded", "thought 2")
 
 
+@own_db
 def test_an_agent_goes_on_where_its_process_died(db: Database, service: Callable[..., Service]) -> None:
     """It is killed in each of its calls. Its approval takes no worker, and comes as a signal."""
     quick = {"processes": 1, "retry_base_s": 0.01, "restart_backoff_s": 0}

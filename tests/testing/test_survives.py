@@ -10,7 +10,10 @@ import pytest
 
 from supervisor import Job, NewJob, handler
 from supervisor.testing import survives
+from tests.db.shared import shares_db
 from tests.support.database import Database
+
+pytestmark = shares_db
 
 
 class Bank:
