@@ -95,11 +95,11 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
     without = service(processes=1, payload_keys=OTHER)
     supervisor.enqueue(db.connect(), "t.noop")
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
+    without.stop()  # or it may hold the job for another try just when the doctor looks
     for kinds in (known, None):
         finding = patient.finds("kinds", PROBLEM, f"lacks the key that decrypts them: {ring.ids[0]}", kinds=kinds)
         assert "SUPERVISOR_PAYLOAD_KEYS" in finding.remedy
         patient.sees_nothing("kinds", WARNING, kinds=kinds)
-    without.stop()
     service(processes=1, payload_keys=f"{OTHER},{KEY}")
     db.wait_for("select count(*)::int from supervisor.job", 0, 20)
     assert matching(patient.ask(kinds=known), "kinds", OK)
@@ -117,8 +117,9 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     patient.sees_nothing("kinds", WARNING, kinds=known | {"of tomorrow"})
     patient.sees_nothing("kinds", WARNING)  # the doctor was given no list of kinds
     enqueue(conn, kind="of another release")
-    service(processes=1)
+    one = service(processes=1)
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
+    one.stop()  # or it may hold the job for another try just when the doctor looks
     finding = patient.finds("kinds", WARNING, "jobs of kind of another release were put back", kinds=known)
     assert "after 1 d such a job is dead" in finding.remedy
     db.execute("delete from supervisor.job")
