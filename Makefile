@@ -8,8 +8,8 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 ARGS ?=
 # Test files side by side, each process with servers of its own. They wait as much as they compute: each takes
-# about half a core, so 5 is right for 2 cores. Nothing in a short form judges speed (tests/support/sizes.py).
-JOBS ?= 5
+# about a third of a core, so 6 is right for 2 cores. Nothing in a short form judges speed (tests/support/sizes.py).
+JOBS ?= 6
 
 help: ## Show this list
 	@echo "make demo    run the whole life of 500 jobs on an embedded PostgreSQL (about a minute)"
