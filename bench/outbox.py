@@ -128,7 +128,9 @@ def _relay(url: str, broker: str, options: argparse.Namespace) -> float:
             output.close()
         began = next(at for at, left in seen if left <= count - count // 10)
         first = next(left for _, left in seen if left <= count - count // 10)
-        return (first - seen[-1][1]) / max(1e-9, seen[-1][0] - began)
+        if first == seen[-1][1]:
+            raise SystemExit(f"the relay sent {count:,} events too fast to measure its rate: raise --events")
+        return (first - seen[-1][1]) / (seen[-1][0] - began)
 
 
 def _bare(name: str, broker: str, options: argparse.Namespace) -> float:

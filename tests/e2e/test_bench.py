@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from tests.support import warm
-from tests.support.sizes import FULL
 
 ROOT = Path(__file__).parents[2]
 
@@ -79,18 +78,7 @@ def test_an_unknown_bench_is_refused_with_the_known_ones(tmp_path: Path) -> None
 
 
 def test_outbox_measures_the_relay_and_a_bare_publisher(place: Path) -> None:
-    size = (
-        "--broker",
-        "nats",
-        "--events",
-        "2000" if FULL else "500",
-        "--rounds",
-        "2",
-        "--batch",
-        "100",
-        "--keys",
-        "100",
-    )
+    size = ("--broker", "nats", "--events", "2000", "--rounds", "2", "--batch", "100", "--keys", "100")
     done = bench("outbox", "--json", *size, tmp_path=place)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
