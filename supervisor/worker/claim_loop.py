@@ -186,11 +186,6 @@ class ClaimLoop:
         return {run.key for run in self._results.all()}
 
     @property
-    def all_stored(self) -> bool:
-        """Whether every result is stored, including those that the database refused before."""
-        return not (self._results.waiting or self._results.has_set_aside)
-
-    @property
     def jobs_done(self) -> int:
         """How many runs have ended since the worker's start."""
         return self._results.jobs_done

@@ -509,7 +509,7 @@ class Worker:
         try:
             async with asyncio.timeout_at(asyncio.get_running_loop().time() + remaining(store_until)):
                 await claim_loop
-                if not self._executor.running and self._claim_loop.all_stored:
+                if not self._executor.running and not self._claim_loop.unstored_runs():
                     await self._session.close()  # otherwise the parent queues the jobs on the scoreboard again
         except (TimeoutError, DatabaseUnavailable) as error:
             logger.warning(

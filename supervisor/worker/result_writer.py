@@ -95,11 +95,6 @@ class ResultWriter:
         return len(self._spent) + len(self._done) + len(self._with_result) + len(self._other)
 
     @property
-    def has_set_aside(self) -> bool:
-        """Whether there are results that the database has refused in every form."""
-        return bool(self._aside)
-
-    @property
     def has_doubtful(self) -> bool:
         """Whether the worker must ask the database if some results were stored."""
         return bool(self._doubtful)
