@@ -37,7 +37,6 @@ def test_a_wrong_host_clock_changes_nothing(
         handlers=MODULES, processes=1, concurrency=10, lease_s=3, retry_base_s=1, poll_every_s=60,
         env={
             "PYTHONPATH": f"{tmp_path}:{ROOT}", "CLOCK_SHIFT_S": str(shift_s), "CLOCK_JUMP_S": str(jump_s),
-            "PYTHONNOUSERSITE": "1",  # this makes support/warm start Python anew: a fork imports no sitecustomize
         },
     )  # fmt: skip
     assert (tmp_path / f"shifted-{one.parent_pid}").exists(), "the clock is right: this test shows nothing"

@@ -6,8 +6,9 @@ standard library. They fork `python -c ...` and `python -m ...` of this reposito
 Each tree has templates of its own, such as those of other releases (tests/upgrade/releases.py). The cost of a fork
 grows with the template's memory. So plain services and commands come from a lean template, which is half as large.
 
-Always true: a program is started anew if its import could have another result: with two trees on its path, or with
-other values of variables that are read at the start. With TEST_FULL=1, every program is started anew.
+Always true: a program is started anew if its import could have another result: with two trees or a
+sitecustomize.py on its path, or with other values of variables that are read at the start. With TEST_FULL=1, every
+program is started anew.
 
 Elsewhere: what the template prepares (__main__.py); how a fork becomes the program (forks.py).
 """
@@ -169,7 +170,8 @@ def _as_here(env: dict[str, str], tree: Path) -> bool:
     # Further modules may be found there, but no other service.
     places = [Path(place) for place in env.get("PYTHONPATH", "").split(os.pathsep) if place]
     others = [place for place in places if place.resolve() != tree and (place / "supervisor").exists()]
-    return not others and read_at_start(env) == read_at_start(dict(os.environ))
+    customized = any((place / "sitecustomize.py").exists() for place in places)  # a fork would not import it
+    return not others and not customized and read_at_start(env) == read_at_start(dict(os.environ))
 
 
 templates: Final[dict[tuple[int, Path, bool], socket.socket]] = {}
