@@ -12,13 +12,9 @@ from tests.support.jobs import enqueue
 from tests.support.servers import Server
 from tests.support.service import Service
 from tests.support.sizes import FULL
-from tests.support.writers import Ear, commits_per_s
+from tests.support.writers import CLIENTS, FLOOD_S, SLICE_CLIENTS, SLICE_PER_S, SLICE_S, SLICES, Ear, commits_per_s
 
 Start = Callable[..., Service]
-CLIENTS = 64 if FULL else 16
-SLICE_S, SLICES = (10, 6) if FULL else (1, 1)
-SLICE_CLIENTS, SLICE_PER_S = CLIENTS if FULL else 4, 100  # only full size compares the rates of slices
-FLOOD_S = 60 if FULL else 3
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
 WRITE = "supervisor.enqueue('t.noop')"
 

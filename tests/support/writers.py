@@ -15,6 +15,10 @@ from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.sizes import FULL
 
+CLIENTS = 64 if FULL else 16
+SLICE_S, SLICES = (10, 6) if FULL else (1, 1)
+SLICE_CLIENTS, SLICE_PER_S = CLIENTS if FULL else 4, 100  # only full size compares the rates of slices
+FLOOD_S = 60 if FULL else 3
 FLOOD_PER_S: Final = 1000
 """Commits of a short flood: what it shows does not need all that the machine can do."""
 
