@@ -17,8 +17,7 @@ from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import Service
 from tests.support.sizes import FULL
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Start = Callable[..., Service]
 PER_S, HELD_S = (800, 300.0) if FULL else (10, 4.0)

@@ -19,8 +19,7 @@ from tests.support.observe_handlers import MODULES
 from tests.support.servers import Server
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Start = Callable[..., Service]
 ROOT = Path(__file__).parents[2]

@@ -12,8 +12,7 @@ from tests.support.database import Database
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
 from tests.support.sizes import FULL
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Start = Callable[..., Service]
 JOBS = 20_000 if FULL else 200

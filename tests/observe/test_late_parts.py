@@ -12,8 +12,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Start = Callable[..., Service]
 SOON_S = 40  # limits are 10 s and 15 s

@@ -10,8 +10,7 @@ from tests.support import proc
 from tests.support.database import Database
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Start = Callable[..., Service]
 DURABLE = "tests.support.durable_handlers"

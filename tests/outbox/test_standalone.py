@@ -16,8 +16,7 @@ from tests.support.database import Database
 from tests.support.relay import Role
 from tests.support.servers import Server
 from tests.support.sizes import FULL
-from tests.support.slowly import wait_slowly
-from tests.support.waiting import wait_until
+from tests.support.waiting import wait_slowly, wait_until
 
 Starter = Callable[..., Role]
 NO_BROKER = "the broker cannot be reached"

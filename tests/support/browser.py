@@ -10,7 +10,6 @@ TEST_FULL=1, and where the shell is not installed.
 import base64
 import os
 import shutil
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -106,13 +105,7 @@ class Browser:
 
     def wait(self, fact: Callable[[], T], deadline_s: float, what: str) -> T:
         """As `wait_until`, with fewer looks: each one keeps three processes busy."""
-
-        def look() -> T:
-            if not (seen := fact()):
-                time.sleep(_LOOK_AGAIN_S)
-            return seen
-
-        return wait_until(look, deadline_s, what)
+        return wait_until(fact, deadline_s, what, rest_s=_LOOK_AGAIN_S)
 
     def text(self, selector: str = "body") -> str:
         """The visible text of the first such element; empty while there is none."""

@@ -17,16 +17,29 @@ _FIRST_PAUSE_S = 0.005
 _LONGEST_PAUSE_S = 0.1
 
 
-def wait_until(fact: Callable[[], T], deadline_s: float = 10.0, what: str = "") -> T:
-    """Call *fact* until it is truthy and return its value; fail the test after *deadline_s*."""
+def wait_until(fact: Callable[[], T], deadline_s: float = 10.0, what: str = "", *, rest_s: float = 0.0) -> T:
+    """Call *fact* until it is truthy and return its value; fail the test after *deadline_s*.
+
+    Each pause is longer by *rest_s*, for a fact that is expensive to ask for.
+    """
     began = time.monotonic()
     pause = _FIRST_PAUSE_S
     while not (seen := fact()):
+        if rest_s:
+            time.sleep(rest_s)
         if time.monotonic() - began > deadline_s:
             _fail(what or repr(fact), deadline_s, seen)
         time.sleep(pause)
         pause = min(pause * 1.5, _LONGEST_PAUSE_S)
     return seen
+
+
+def wait_slowly(fact: Callable[[], T], deadline_s: float, what: str) -> T:
+    """Wait for a lasting state on a health page or a page of metrics, and ask only about twice a second.
+
+    Ten pages of metrics a second cost five times as much as the idle service that makes them.
+    """
+    return wait_until(fact, deadline_s, what, rest_s=0.4)
 
 
 async def wait_until_async(fact: Callable[[], T | Awaitable[T]], deadline_s: float = 10.0, what: str = "") -> T:
