@@ -8,10 +8,12 @@ import pytest
 from bench.versus import ratio
 from tests.support import warm
 from tests.support.sizes import FULL
+from tests.support.tools import require
 from tests.upgrade.releases import PUBLISHED
 
 
 def versus(*words):
+    require("git", "git")
     return warm.run([sys.executable, "-m", "bench.versus", *words], cwd=warm.ROOT, text=True, timeout=110)
 
 

@@ -19,7 +19,7 @@ from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.errors import SettingsInvalid
 from tests.db.clusters import used_before
 from tests.support import proc, warm
-from tests.support.tools import missing
+from tests.support.tools import missing, require
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -203,6 +203,7 @@ def test_a_home_that_cannot_be_written_moves_the_data(monkeypatch: pytest.Monkey
 def test_services_that_start_at_once_make_the_servers_user_together(monkeypatch: pytest.MonkeyPatch) -> None:
     if os.geteuid() != 0:
         missing("root")
+    require("useradd", "passwd")
     name = f"pgserver-test-{os.getpid()}"
     monkeypatch.setattr(installation, "SYSTEM_USER", name)
     try:

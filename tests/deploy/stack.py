@@ -20,6 +20,7 @@ from psycopg.rows import tuple_row
 
 from tests.deploy.engine import docker
 from tests.deploy.shipped import ROOT
+from tests.support.tools import require
 from tests.support.waiting import wait_until
 
 IMAGE: Final = "pg-supervisor:test"
@@ -30,6 +31,7 @@ Row = tuple[Any, ...]
 
 def clean_copy(into: Path) -> Path:
     """The checkout without what git ignores."""
+    require("git", "git")
     listed = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"],
         cwd=ROOT,

@@ -16,6 +16,7 @@ from tests.deploy.shipped import ROOT
 from tests.support import systemd
 from tests.support.database import Database
 from tests.support.systemd import Manager
+from tests.support.tools import require
 from tests.support.waiting import wait_until
 
 FILE: Final = "pg-supervisor@.service"
@@ -46,6 +47,7 @@ def edit(manager: Manager, *lines: str) -> None:
 
 
 def test_systemd_finds_no_fault_in_the_unit(manager: Manager, tmp_path: Path) -> None:
+    require("systemd-analyze", "systemd")
     unit = tmp_path / FILE
     unit.write_text((ROOT / "deploy/systemd" / FILE).read_text().replace("/opt/pg-supervisor", sys.prefix))
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, timeout=60)

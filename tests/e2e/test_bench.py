@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import warm
+from tests.support.brokers import program
 
 ROOT = Path(__file__).parents[2]
 
@@ -78,6 +79,7 @@ def test_an_unknown_bench_is_refused_with_the_known_ones(tmp_path: Path) -> None
 
 
 def test_outbox_measures_the_relay_and_a_bare_publisher(place: Path) -> None:
+    program("nats-server", "apt install nats-server")
     size = ("--broker", "nats", "--events", "2000", "--rounds", "2", "--batch", "100", "--keys", "100")
     done = bench("outbox", "--json", *size, tmp_path=place)
     assert done.returncode == 0, done.stderr

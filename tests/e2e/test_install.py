@@ -18,6 +18,7 @@ from supervisor.runtime.package import extra_command
 from tests.support.database import Database
 from tests.support.packages import ROOT, NewUser, lend_bytecode, repository, run, wheel
 from tests.support.sizes import FULL
+from tests.support.tools import require
 
 INSTALL: Final = {
     "pip": "python3 -m venv ~/.local && pip install",
@@ -63,6 +64,7 @@ def test_an_installation_is_whole_and_gets_extras_without_its_source(
 
 
 def test_the_wheel_has_every_file_of_the_product() -> None:
+    require("git", "git")
     with zipfile.ZipFile(wheel()) as archive:
         packed = {name.rpartition(".data/data/share/pg-supervisor/")[2] for name in archive.namelist()}
     assert set(run("git", "ls-files", "supervisor", "docs", "deploy", "handlers").splitlines()) - packed == set()
@@ -76,5 +78,6 @@ def test_each_extra_is_documented_and_its_remedy_names_its_packages(extra: str) 
 
 def test_no_text_sends_users_to_an_index_for_this_package() -> None:
     """There the name may belong to a stranger. Only pyproject.toml may use it, for its own extras."""
+    require("git", "git")
     by_name = r"""pg-supervisor\[[^]]*\](?! @)|(pipx? install|uv tool install|uv add) ['"]?pg-supervisor(?![\[/])"""
     assert run("git", "grep", "-lP", f"(?<!/)({by_name})", "--", ":!tests") == "pyproject.toml"

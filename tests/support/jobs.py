@@ -38,3 +38,12 @@ def dead(db: Database, kind: str, payload: str = "{}", **keys: str) -> tuple[int
     db.execute("update supervisor.job set max_attempts = 1, last_error = 'ValueError: before' where id = %s", [job_id])
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [job_id])
     return job_id, kind
+
+
+def end_sleep(db: Database, job_id: int) -> None:
+    """Let the time come for a job that waits in `job.sleep`."""
+    db.execute(
+        "with ended as (update supervisor.step set until = now() where job_id = %s and kind = 'sleep' returning job_id)"
+        " update supervisor.job set run_at = now() where id in (select job_id from ended)",
+        [job_id],
+    )

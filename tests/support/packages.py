@@ -15,6 +15,7 @@ from typing import Final
 
 from tests.support import once
 from tests.support.sizes import FULL
+from tests.support.tools import require
 
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
@@ -34,6 +35,7 @@ def wheel() -> Path:
 
 def repository(place: Path) -> Path:
     """Make *place* a git repository of its own. Its one commit has the files of this tree as they are now."""
+    require("git", "git")
     for name in run("git", "ls-files", "--cached", "--others", "--exclude-standard").splitlines():
         if (ROOT / name).is_file():
             (place / name).parent.mkdir(parents=True, exist_ok=True)

@@ -5,6 +5,7 @@ install, which pytest lists at the end, so that a fresh clone can be tried witho
 """
 
 import os
+import shutil
 from typing import NoReturn
 
 import pytest
@@ -15,3 +16,9 @@ def missing(what: str) -> NoReturn:
     if os.environ.get("CI"):
         pytest.fail(what)
     pytest.skip(f"{what} (in CI this fails)")
+
+
+def require(name: str, package: str) -> None:
+    """The program *name* must be on the path; *package* is the Debian package that has it."""
+    if shutil.which(name) is None:
+        missing(f"{name} is missing: apt install {package}")

@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
 from dataclasses import dataclass
 from functools import partial
 from io import BytesIO
@@ -23,8 +24,9 @@ from supervisor.db.schema.migrate import known_version
 from tests.support import once, warm
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
+from tests.support.tools import require
 
-PUBLISHED = "ecd97b6"
+PUBLISHED = "9163243"  # 0.2.0
 MIGRATIONS = "supervisor/db/schema/migrations"
 MIGRATIONS_OF_0_1 = "supervisor/db/migrations"
 _MIGRATION = """\
@@ -73,6 +75,7 @@ class Release:
 
 def previous() -> Release:
     """The package of the published release."""
+    require("git", "git")
     commit = os.environ.get("TEST_UPGRADE_FROM") or PUBLISHED
     return Release(once.made("release-previous", partial(_unpack, commit)), f"commit {commit[:8]}")
 
@@ -108,6 +111,10 @@ def _unpack(commit: str, root: Path) -> None:
         archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
         archive.extractall(root)
     (root / "tests").symlink_to(ROOT / "tests")
+    # Without metadata of its own it would find that of this tree, and take this tree's version for its own.
+    version = tomllib.loads((_git("show", f"{commit}:pyproject.toml") or b"").decode())["project"]["version"]
+    (metadata := root / f"pg_supervisor-{version}.dist-info").mkdir()
+    (metadata / "METADATA").write_text(f"Metadata-Version: 2.1\nName: pg-supervisor\nVersion: {version}\n")
 
 
 def _copy(version: str, root: Path) -> None:

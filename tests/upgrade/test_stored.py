@@ -1,23 +1,39 @@
-"""What users have stored with the published release is whole after a migration.
+"""What users have stored with a release is whole after a migration.
 
-stored-0.1.0.sql.gz is a pg_dump of a database of that release. It has queued, done and dead jobs with each kind of key,
-results, events, an inbox, schedules, and settings of queues.
+Each stored-VERSION.sql.gz is a pg_dump of a database of that release. It has queued, done and dead jobs with each kind
+of key, results, events, an inbox, schedules, and settings of queues.
+
+That of 0.2.0 also has jobs that are encrypted with KEY. Four orders have finished two steps each: three wait for a
+signal, for other jobs and for a time, and one is in doubt about its third step. Three mails wait for a closed need.
 """
 
 import gzip
 import subprocess
+import sys
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.runtime import exit_codes
+from tests.support import warm
+from tests.support.database import EFFECTS
+from tests.support.jobs import end_sleep
 from tests.support.servers import ROLE
-from tests.support.service import Service
+from tests.support.service import ROOT, Service
 
-pytestmark = pytest.mark.pg("18")  # the server that wrote the dump
+pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
-DUMP = Path(__file__).with_name("stored-0.1.0.sql.gz")
+
+class Dump(NamedTuple):
+    schema_version: int
+    jobs: int
+
+
+DUMPS = {"0.1.0": Dump(schema_version=11, jobs=180), "0.2.0": Dump(schema_version=29, jobs=190)}
+KEY = "A" * 43 + "="
+HANDLERS = "tests.upgrade.stored_handlers"
 COLUMNS = """
 select c.oid::regclass::text, array_agg(quote_ident(a.attname))
   from pg_class c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
@@ -31,10 +47,16 @@ select a.grantee::regrole::text, a.is_grantable from pg_proc p, aclexplode(p.pro
 """
 
 
+@pytest.fixture(params=DUMPS)
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def stored(blank_db):
+def stored(blank_db, release):
+    dump = Path(__file__).with_name(f"stored-{release}.sql.gz")
     psql = [blank_db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", blank_db.conninfo]
-    done = subprocess.run(psql, input=gzip.decompress(DUMP.read_bytes()), capture_output=True)
+    done = subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), capture_output=True)
     assert done.returncode == 0, done.stderr
     return blank_db
 
@@ -43,14 +65,14 @@ def content(db, columns):
     return {table: db.rows(f"select row({', '.join(names)})::text from {table} order by 1") for table, names in columns}
 
 
-def test_every_row_of_every_table_and_view_is_as_it_was(stored):
+def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
     columns = stored.rows(COLUMNS)
     before = content(stored, columns)
-    assert (len(before["supervisor.jobs"]), len(before["supervisor.outbox"])) == (180, 12)
+    assert (len(before["supervisor.jobs"]), len(before["supervisor.outbox"])) == (DUMPS[release].jobs, 12)
 
     report = migrate(stored.conninfo)
 
-    assert (report.before, report.after) == (11, known_version())
+    assert (report.before, report.after) == (DUMPS[release].schema_version, known_version())
     assert content(stored, columns) == before
 
 
@@ -88,11 +110,11 @@ def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     # Jobs with a rate would take seconds each.
     due = stored.value(
         "select array_agg(id) from supervisor.jobs where status = 'queued' and queue <> 'q1' and rate_key is null"
-        " and (unique_key is null or run_at <= now())"
+        " and kind = 'rel.ok' and (unique_key is null or run_at <= now())"
     )
     assert len(due) > 120
 
-    with Service(stored, handlers="tests.upgrade.stored_handlers", processes=1) as service:
+    with Service(stored, handlers=HANDLERS, processes=1) as service:
         service.wait_ready()
         stored.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(due), 30, [due])
         assert service.stop() == exit_codes.OK
@@ -100,3 +122,40 @@ def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     assert stored.rows("select status, count(*)::int from supervisor.jobs where queue = 'q1' group by 1") == [
         ("queued", 7)
     ]
+
+
+@pytest.mark.parametrize("release", ["0.2.0"])
+def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_again(stored):
+    migrate(stored.conninfo)
+    stored.execute(EFFECTS)
+    of_kind = "select array_agg(id order by id) from supervisor.jobs where kind = %s"
+    orders, parts, mails = (stored.value(of_kind, [kind]) for kind in ("rel.order", "rel.part", "rel.mail"))
+    signalled, gathering, sleeping, in_doubt = orders
+    done = "select count(*)::int from supervisor.history where id = any(%s)"
+    service = Service(stored, handlers=HANDLERS, processes=1, payload_keys=KEY)
+    for words in (
+        ("signal", "approval:1", '"yes"'),
+        ("queues", "resume", "parts"),
+        ("jobs", "answer", str(in_doubt), "charge", "--value", "7"),
+        ("needs", "open", "smtp"),
+    ):
+        told = warm.run([sys.executable, "-m", "supervisor", *words], cwd=ROOT, env=service.env, text=True, timeout=60)
+        assert told.returncode == 0, told.stderr
+
+    with service:
+        service.wait_ready()
+        stored.wait_for(done, 6, 30, [[signalled, gathering, in_doubt, *mails]])
+        assert stored.value("select claims from supervisor.job where id = %s", [sleeping]) == 1, "it has not woken"
+        end_sleep(stored, sleeping)
+        stored.wait_for(done, 1, 30, [[sleeping]])
+        assert service.stop() == exit_codes.OK
+
+    assert stored.rows("select job_id, note from effects order by job_id") == [
+        (signalled, "59.70 on 24.12.2026, signal: yes"),
+        (gathering, "99.50 on 24.12.2026, jobs: [0, 1, 4]"),
+        (sleeping, "139.30 on 24.12.2026, sleep: None"),
+        (in_doubt, "179.10 on 24.12.2026, doubt: 7"),
+        *((mail, f"Zoë {n}") for n, mail in enumerate(mails)),
+        *((part, f"part {n}") for n, part in enumerate(parts)),
+    ]
+    assert stored.value(of_kind, ["rel.part"]) == parts, "they were not enqueued again"

@@ -8,8 +8,8 @@ import pytest
 
 from supervisor.db.schema.migrate import known_version
 from supervisor.runtime import exit_codes
-from tests.support.database import Database
-from tests.support.jobs import enqueue
+from tests.support.database import EFFECTS, Database
+from tests.support.jobs import end_sleep, enqueue
 from tests.support.queue import Holder
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
@@ -18,6 +18,8 @@ from tests.upgrade import releases
 BOTH_RUN_S = 120.0 if FULL else 2.0
 PAUSE_S = 0.02 if FULL else 0.05
 KNOWN = known_version()
+HANDLERS = "tests.support.handlers,tests.upgrade.durable_handlers"
+STEPS = ["begin", "after the sleep", "after the signal", "after the jobs"]
 # Log events with these endings report errors that repeat.
 _LOOPS = ("refused", "failed", "part_ended", "unreachable", "delayed")
 
@@ -31,7 +33,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
     def one(db: Database, release: releases.Release, **options: Any) -> Service:
         options = {"processes": 1, "run_dir": tmp_path / f"run-{len(started)}", "retry_base_s": 0.05, **options}
-        fresh = Service(db, root=release.root, name=f"s{len(started)}", **options)
+        fresh = Service(db, handlers=HANDLERS, root=release.root, name=f"s{len(started)}", **options)
         started.append(fresh)
         fresh.start()
         return fresh
@@ -59,12 +61,27 @@ def trouble(service: Service) -> list[Any]:
     return [event for event in said if event["event"].endswith(_LOOPS) or event.get("level") == "error"]
 
 
+def wait_in(db: Database, order: int, kind: str) -> None:
+    """Wait until a job of many steps has left its worker for a wait of this kind."""
+    waits = (
+        "select s.kind::text from supervisor.step s join supervisor.job j on j.id = s.job_id"
+        " where j.id = %s and s.state = 'waiting' and j.lease is null"
+    )
+    db.wait_for(waits, kind, 30, [order])
+
+
+def steps_run(db: Database, order: int) -> list[str]:
+    return [note for (note,) in db.rows("select note from effects where job_id = %s order by at", [order])]
+
+
+def ids_of_parts(db: Database) -> list[int]:
+    return [part for (part,) in db.rows("select id from supervisor.jobs where kind = 'up.part'")]
+
+
 @pytest.mark.timeout(600 if FULL else 120)
 def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, start: Start, tmp_path: Path) -> None:
     db = blank_db
-    db.execute(
-        "create table effects (job_id bigint, kind text, attempt int, pid int, at timestamptz default now(), note text)"
-    )
+    db.execute(EFFECTS)
     old, new = releases.previous(), releases.newer()
     print(f"old: {old.what}; new: {new.what}")
     assert old.command(db, "migrate").returncode == 0
@@ -80,9 +97,12 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
     end = tmp_path / "end"
     running = enqueue(db, "t.wait", {"file": str(end)}, count=4)  # they run while the schema changes
     [strange] = enqueue(db, "release.nine.only")
+    orders = enqueue(db, "up.order", {"signal": "go"}, count=4)  # they wait while the schema changes
     assert old.command(db, "jobs", "cancel", str(cancelled)).returncode == 0
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[dead])
+    for order in orders:
+        wait_in(db, order, "signal")
 
     producers = [
         old.producer(db, "t.effect", BOTH_RUN_S + 1, PAUSE_S),
@@ -96,6 +116,8 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
     newer = [start(db, new), start(db, new)]
     for service in newer:
         service.wait_ready()
+    db.execute("select supervisor.signal('go')")
+    orders += enqueue(db, "up.order", {"signal": "go"}, count=4)
     running += enqueue(db, "t.sleep", {"seconds": 0.3}, count=400)  # more than all but the last can hold
     added: list[int] = []
     for producer in producers:
@@ -104,8 +126,12 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
         added += [int(word) for word in said.split()]
     assert len(added) > 100 * BOTH_RUN_S / 3
 
-    wanted = {*done, *again, *running, *added}
-    db.wait_for("select count(*)::int from supervisor.history", len(wanted), 30)
+    db.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(orders), 30, [orders])
+    assert [steps_run(db, order) for order in orders] == [STEPS] * len(orders)
+    parts = ids_of_parts(db)
+    assert len(parts) == 3 * len(orders)
+    wanted = {*done, *again, *running, *added, *parts}
+    db.wait_for("select count(*)::int from supervisor.history", len(wanted) + len(orders), 30)
     assert db.effects("done") == dict.fromkeys(wanted, 1), "each once"
     assert db.effects("failed") == {dead: 1, **dict.fromkeys(again, 2)}
     left: dict[int, str] = dict(db.rows("select id, status from supervisor.jobs where status <> 'done'"))
@@ -132,16 +158,64 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
     assert trouble(late) == []
 
 
+@pytest.mark.parametrize("begun_by", ["the published release", "this tree"])
+def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
+    blank_db: Database, start: Start, begun_by: str
+) -> None:
+    """An upgrade and a way back. At the change, one job sleeps, one waits for a signal, and one for other jobs."""
+    db = blank_db
+    db.execute(EFFECTS)
+    old, new = releases.previous(), releases.Release(ROOT, "this tree")
+    one, other = (new, old) if begun_by == "this tree" else (old, new)
+    assert one.command(db, "migrate").returncode == 0
+    assert one.command(db, "queues", "pause", "parts").returncode == 0
+    assert one.command(db, "signal", "early", '"yes"').returncode == 0
+    [sleeping] = enqueue(db, "up.order", {"signal": "early", "sleep_s": 3600})
+    [asking] = enqueue(db, "up.order", {"signal": "late"})
+    [gathering] = enqueue(db, "up.order", {"signal": "early"})
+    orders = [sleeping, asking, gathering]
+
+    first = start(db, one)
+    first.wait_ready()
+    for order, kind in zip(orders, ("sleep", "signal", "jobs"), strict=True):
+        wait_in(db, order, kind)
+    assert first.stop() == exit_codes.OK
+    assert [steps_run(db, order) for order in orders] == [STEPS[:1], STEPS[:2], STEPS[:3]]
+
+    assert new.command(db, "migrate").returncode == 0
+    end_sleep(db, sleeping)
+    assert other.command(db, "signal", "late", '"yes"').returncode == 0
+    assert other.command(db, "queues", "resume", "parts").returncode == 0
+    second = start(db, other)
+    second.wait_ready()
+    db.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(orders), 30, [orders])
+    assert second.stop() == exit_codes.OK
+
+    for order in orders:
+        assert steps_run(db, order) == STEPS
+        result = db.value("select value from supervisor.result where job_id = %s", [order])
+        assert result == [order, "rested", "yes", [0, 1, 4]]
+    assert list(db.effects("done").values()) == [1] * 9, "three parts for each, each once"
+    assert trouble(first) == trouble(second) == []
+
+
+def test_the_published_release_has_its_own_version(blank_db: Database) -> None:
+    """If two releases have the same schema version, their own versions decide whose functions stay."""
+    old = releases.previous()
+    assert old.command(blank_db, "migrate").returncode == 0
+    installed_by = blank_db.value("select max(functions_by) from supervisor.migration")
+    assert (old.root / f"pg_supervisor-{installed_by}.dist-info").exists()
+
+
 def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of_the_published(
     blank_db: Database, start: Start, tmp_path: Path
 ) -> None:
     """Its workers claim, finish and fail; its reaper takes up what a lost worker of this release held."""
     db = blank_db
-    db.execute(
-        "create table effects (job_id bigint, kind text, attempt int, pid int, at timestamptz default now(), note text)"
-    )
+    db.execute(EFFECTS)
     old = releases.previous()
-    new = releases.Release(ROOT, "this tree")
+    # There is a schema to refuse only if the new one has a migration more.
+    new = releases.Release(ROOT, "this tree") if old.schema_version < KNOWN else releases.newer()
     assert old.command(db, "migrate").returncode == 0
     refused = start(db, new)
     assert refused.wait_exit(20) == exit_codes.CONFIG
@@ -150,7 +224,7 @@ def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of
 
     service = start(db, old)
     service.wait_ready()
-    assert str(KNOWN) in service.wait_event("schema.newer")["reason"]
+    assert str(new.schema_version) in service.wait_event("schema.newer")["reason"]
     done = enqueue(db, "t.effect", count=20)
     again = enqueue(db, "t.fail", {"times": 1}, count=3)
     [dead] = enqueue(db, "t.fail", max_attempts=1)
