@@ -69,7 +69,7 @@ $fn$;
 --          p_event: failed, dead, snoozed, waiting (in a step), released, interrupted, crashed, suspect, unknown, expired,
 --          unavailable (it lacks a need), held (not started, because a need is closed). A queued job can only expire.
 --          p_error: a text that is stored with the job. p_reason: why it is dead, or the name of the need that it lacks.
---          p_delay_s: a given delay, or null.
+--          p_delay_s: a given delay, or null. A job that waits is due after it at the latest.
 --          p_base_s, p_cap_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is put back.
 --          p_front: the new place of a job that goes back without a charge. null: it keeps its place, or goes to the
 --          published mark of its lane if that is later, since claims read from there.
@@ -124,7 +124,7 @@ begin
              where l.queue = p_job.queue and l.priority = p_job.priority and (l.mark_at, l.mark_id) > (p_job.run_at, p_job.id)
             ), p_job.run_at)
         when p_event in ('unavailable', 'held') then {schema}.parked_at()
-        when p_event = 'waiting' then greatest(v_now, {schema}.waits_until(p_job.id))
+        when p_event = 'waiting' then greatest(v_now, least({schema}.waits_until(p_job.id), v_now + make_interval(secs => p_delay_s)))
         -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
         when p_delay_s is not null then v_now + make_interval(secs => least(greatest(p_delay_s, 0), 315360000))
         when p_event = 'failed' then v_now + {schema}.backoff(p_job.attempts, p_base_s, p_cap_s)

@@ -1,0 +1,91 @@
+-- The functions of steps that only workers of release 0.2.0 call.
+
+-- note_steps: store steps that running jobs have begun or ended, as store_steps does, but without their origin and order.
+create or replace function {schema}.note_steps(
+    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
+    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[]
+) returns setof integer
+language plpgsql as $fn$
+begin
+    return query select * from {schema}.store_steps(
+        p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals, p_failures, p_errors, p_ran_s,
+        '{}', '{}', '{}', '{}');
+end
+$fn$;
+
+-- steps_of: the steps that a job has begun, in their order. A run reads them before its first one.
+create or replace function {schema}.steps_of(p_id bigint)
+returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
+language sql stable as $fn$
+    select s.name, s.number, s.place, s.kind, s.state, s.value::text, s.failures
+      from {schema}.step s where s.job_id = p_id order by s.place, s.name, s.number
+$fn$;
+
+-- wait_step: let a running job wait in a step, or tell it that the wait is over.
+--
+-- Params   p_session, p_id, p_claims: the run. p_name, p_number, p_place, p_kind (sleep, signal, jobs): the step.
+--          p_until or p_for_s: when the wait ends at the latest; both null: never. They count at the first call only.
+--          p_jobs: the jobs that this one has started, in the same transaction; null in later calls.
+-- Returns  state: done (value is that of the signal), failed (the time has passed without the signal), waiting, or null
+--          if the run has lost its job. jobs: those of the step.
+-- Signals  The first signal of a name counts, also if it was sent before the wait.
+create or replace function {schema}.wait_step(
+    p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer, p_place integer, p_kind text,
+    p_until timestamptz, p_for_s float8, p_signal text, p_jobs bigint[], out state text, out value text, out jobs bigint[]
+)
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
+declare
+    v_now    timestamptz := clock_timestamp();
+    v_step   {schema}.step;
+    v_signal json;
+begin
+    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+        return;
+    end if;
+    insert into {schema}.step as s (job_id, name, number, place, kind, state, until, signal, jobs)
+    values (p_id, p_name, p_number, p_place, p_kind, 'waiting',
+            least(coalesce(p_until, v_now + make_interval(secs => p_for_s)), {schema}.parked_at()), p_signal, p_jobs)
+        on conflict (job_id, name, number) do update set state = case when s.state in ('done', 'failed') then s.state else 'waiting' end
+    returning s.* into v_step;
+    if p_jobs is not null then
+        if v_step.jobs is distinct from p_jobs then
+            raise exception 'step % of job % has begun in a transaction that was still ending', quote_literal(p_name), p_id
+                using errcode = '40001';  -- undoes the jobs that were added again; the caller tries once more
+        end if;
+        -- Two of them may be the same job, because of its unique_key.
+        insert into {schema}.job_after (parent, child, failed) select distinct j.id, p_id, 'gather' from unnest(p_jobs) as j (id);
+    end if;
+    state := v_step.state;
+    value := v_step.value::text;
+    jobs := v_step.jobs;
+    if state <> 'waiting' then
+        return;
+    end if;
+    if v_step.signal is not null then
+        select g.value into v_signal from {schema}.signal g where g.name = v_step.signal and g.expires_at > v_now;
+        if found then
+            state := 'done';
+        end if;
+    elsif v_step.jobs is not null and not {schema}.any_left(v_step.jobs) then
+        state := 'done';
+    end if;
+    if state = 'waiting' and v_step.until <= v_now then
+        state := case when v_step.kind = 'sleep' then 'done' else 'failed' end;
+    end if;
+    value := v_signal::text;
+    if state = 'waiting' or v_step.jobs is not null then
+        return;  -- the worker reads what the jobs returned, and stores that
+    end if;
+    perform {schema}.held_runs(p_session, array[p_id], array[p_claims], array[true]);
+    update {schema}.step s
+       set state = wait_step.state, value = v_signal, ended_at = v_now
+     where s.job_id = p_id and s.name = p_name and s.number = p_number;
+end
+$fn$;
