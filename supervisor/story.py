@@ -62,6 +62,7 @@ _DEAD: Final = {
 }
 _CANCELLED: Final = {"expired": "cancelled: it had not started in time (start_within)"}
 _OVER: Final = {"sleep": "the wait is over", "signal": "the signal came", "jobs": "its jobs are done"}
+_FAILED: Final = {"sleep": "its time has passed", "signal": "no signal came in time"}
 _LINKED: Final = 10
 
 
@@ -149,7 +150,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     facts.setdefault("attempt", "?")
     for name in ("was", "to"):
         if (point := _time(entry.get(name))) is not None:
-            facts[name] = f"{point.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+            facts[name] = _utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
     try:
         text = event if sentence is None else sentence.format(**facts)
@@ -173,6 +174,10 @@ def _of_handler(row: Mapping[str, Any]) -> Iterator[Step]:
         tries = f", {one.failures} {'try' if one.failures == 1 else 'tries'} failed" if one.failures else ""
         if one.waits:
             yield Step(one.began_at, "waiting", f"waits in step {one.name} for {one.text}")
+        elif one.state == "cancelled":
+            yield Step(one.ended_at or one.began_at, "step", f"step {one.name}: cancelled by the handler{took}{tries}")
+        elif one.state == "no value":
+            yield Step(one.ended_at or one.began_at, "step", f"step {one.name}: {one.line}")
         elif one.state == "done":
             over = _OVER.get(one.kind, "done")
             yield Step(one.ended_at, "step", f"step {one.name}: {over}{took}{tries}")
@@ -189,7 +194,8 @@ class HandlerStep:
     Attributes:
         name: As operators write it: its name, and from its second use on "#" and the number.
         kind: step, transaction, sleep, signal, jobs.
-        state: done, failed, waits, runs; in doubt: it has begun, and it is not known whether it has happened.
+        state: done, failed, cancelled, waits, runs; in doubt: it has begun, and it is not known whether it has
+            happened; no value: it has happened, but its value cannot be stored or read.
         took_s: How many seconds it took. None if it has not ended.
         failures: How many tries have failed.
         text: What it returned, as JSON text; what it waits for; or its error. It is empty if the value is large.
@@ -216,6 +222,11 @@ class HandlerStep:
         return self.state == "waits"
 
     @property
+    def asks(self) -> bool:
+        """Whether a person has to say what became of it, once its job has ended."""
+        return self.state in ("in doubt", "no value")
+
+    @property
     def line(self) -> str:
         """Its text on one line."""
         if self.state == "done":
@@ -231,8 +242,16 @@ def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
 def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerStep:
     began, ended = step["began_at"], step["ended_at"]
     error, text = step["last_error"] or "", step["value"] or ""
-    if step["state"] in ("waiting", "woken"):
+    if step.get("needs_answer"):
+        problem = "its stored value no longer fits" if step["state"] == "done" else "its value could not be stored"
+        state, text = "no value", f"ran, but {problem}" + (f": {error}" if error else "")
+    elif step["state"] == "cancelled":
+        state, text = "cancelled", ""
+    elif step["state"] in ("waiting", "woken"):
         state, text = "waits", _waits_for(step)
+    elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
+        after = f", after {first_line(error)}" if error else ""
+        state, text = "waits", f"its next try, until {_utc(step['until'])}{after}"
     elif step["state"] == "begun":
         doubted = row["reason"] == "in_doubt" or not error
         state, text = "runs" if row["status"] == "running" else "in doubt" if doubted else "failed", error
@@ -261,7 +280,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
 
 def _waits_for(step: Mapping[str, Any]) -> str:
     """What a step waits for, in words."""
-    by = f"{step['until'].astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if step["until"] else ""
+    by = _utc(step["until"]) if step["until"] else ""
     if step["signal"]:
         return f"the signal {step['signal']!r}" + (f", until {by}" if by else "")
     if step["jobs"]:
@@ -270,9 +289,9 @@ def _waits_for(step: Mapping[str, Any]) -> str:
 
 
 def _failed(step: Mapping[str, Any]) -> str:
-    """Why a wait has failed."""
+    """Why a step has failed."""
     if (found := step["failed"]) is None:
-        return "no signal came in time"
+        return str(step["last_error"] or _FAILED.get(step["kind"], ""))
     some = ", ".join(f"job {job_id} ({kind}) is {status}" for job_id, kind, status in found["jobs"])
     more = found["count"] - len(found["jobs"])
     return f"{found['count']} of {found['total']} jobs failed: {some}" + (f" and {more} more" if more else "")
@@ -332,6 +351,10 @@ def _spaced(steps: list[Step]) -> Iterator[Step]:
         else:
             yield replace(step, after_s=round((step.at - before).total_seconds(), 6))
         before = step.at or before
+
+
+def _utc(point: datetime) -> str:
+    return f"{point.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def _time(text: object) -> datetime | None:

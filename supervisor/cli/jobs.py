@@ -165,7 +165,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
         table.add_row(
             "" if step.began_at is None else step.began_at.astimezone().isoformat(" ", "milliseconds")[:23],
             output.cell(step.name),
-            output.cell(step.state, "bold red" if step.state in ("failed", "in doubt") else ""),
+            output.cell(step.state, "bold red" if step.state == "failed" or step.asks else ""),
             "" if step.took_s is None else output.length(step.took_s),
             str(step.failures or ""),
             output.cell(f"for {step.line}" if step.waits else step.line),
@@ -173,12 +173,16 @@ def _steps(steps: list[HandlerStep]) -> Table:
     return table
 
 
-def _answers(job_id: int, step: str) -> str:
-    """The commands that answer for a step in doubt."""
+def _answers(job_id: int, step: HandlerStep) -> str:
+    """The commands that answer for a step."""
     from shlex import quote
 
-    command = f"supervisor jobs answer {job_id} {quote(step)}"
-    return f"{command} --value JSON   (it has happened, and returned this)\n{command} --again        (it has not)"
+    from supervisor.cli import output
+
+    command = f"supervisor jobs answer {job_id} {quote(output.clean(step.name))}"
+    if step.state == "in doubt":
+        return f"{command} --value JSON   (it has happened, and returned this)\n{command} --again        (it has not)"
+    return f"{command} --value JSON   (go on with this value)\n{command} --again        (run it a second time)"
 
 
 def _lines(value: Any) -> list[str]:
@@ -257,11 +261,11 @@ def _show(
     out.print(grid)
     if steps:
         out.print(_steps(steps))
-    if row["finished_at"] is not None:
+    if row["status"] in ("dead", "cancelled"):
         for step in steps:
-            if step.state == "in doubt":
+            if step.asks:
                 out.print(Text(f"say what became of step {step.name}:", style="bold"))
-                out.print(Text(_answers(row["id"], output.clean(step.name))), soft_wrap=True)
+                out.print(Text(_answers(row["id"], step)), soft_wrap=True)
     errors = row["errors"] or []
     if errors:
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))

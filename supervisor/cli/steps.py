@@ -43,7 +43,7 @@ def signal(
 def answer(
     job_id: Annotated[int, typer.Argument(metavar="ID", help="The dead job.", show_default=False)],
     step: Annotated[
-        str, typer.Argument(help="The step in doubt; if it was used several times, as in ship#2.", show_default=False)
+        str, typer.Argument(help="The step; if it was used several times, as in ship#2.", show_default=False)
     ],
     value: Annotated[
         str | None, typer.Option(metavar="JSON", help="The step has happened, and this is what it returned.")
@@ -53,7 +53,7 @@ def answer(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Say what became of a step that is in doubt, and retry its job."""
+    """Say what became of a step that is in doubt, has failed or has no value, and retry its job."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job

@@ -313,7 +313,10 @@ def answer_step(
     again: bool = False,
     schema: str | None = None,
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Say what became of a step that is in doubt, and put its dead job back into the queue.
+    """Say what became of a step, and put its dead job back into the queue.
+
+    The step is in doubt, or it has failed, or it ran but its value cannot be stored or read. An answer can be corrected
+    until the job has begun another step with it.
 
     Args:
         job: The answer of `enqueue`, or the id.
@@ -326,7 +329,7 @@ def answer_step(
 
     Raises:
         InvalidJob: A value is bad, or not exactly one of *value* and *again* is given. Nothing was sent. Or the job has
-            no such step in doubt; the error names the steps in doubt. The caller's transaction goes on.
+            no such step; the error names the steps that can be answered. The caller's transaction goes on.
     """
     where = queue_schema(schema)
     [job_id] = _ids([job])

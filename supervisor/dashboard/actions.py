@@ -178,7 +178,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: Sequence[int], fi
 
 
 async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
-    """Say what became of a step in doubt: `value` is what it returned, as JSON. With `again` it runs again."""
+    """Say what became of a step: `value` is what it returned, as JSON. With `again` it runs again."""
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
         raise RequestRefused(400, "One job and one of its steps must be chosen.")

@@ -62,7 +62,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "events": story.steps,
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),
             "steps": steps,
-            "in_doubt": [step for step in steps if step.state == "in doubt" and row["finished_at"] is not None],
+            "asking": [step for step in steps if step.asks and row["status"] in ("dead", "cancelled")],
             "waits": [step for step in steps if step.waits],
             "verdict": story.steps[-1].text if row["reason"] and story.steps else None,
             "bad": _BAD,

@@ -191,12 +191,12 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ope
 
 
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:
-    """Say what a step in doubt has returned (JSON text), or None to run it again, and retry the job.
+    """Say what a step has returned (JSON text), or None to run it again, and retry the job.
 
     Returns:
         False if the job is not dead.
 
-    Raises InvalidJob if it has no such step in doubt.
+    Raises InvalidJob if it has no such step that can be answered.
     """
     return bool(
         (

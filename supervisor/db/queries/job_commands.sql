@@ -55,7 +55,7 @@ select {schema}.retry_job(%(ids)s::bigint[])
 select b.id from unnest(%(ids)s::bigint[]) as i (id) cross join lateral {schema}.retry_job_from(i.id, %(step)s) as b (id)
 
 
--- answer_step: say what became of a step that is in doubt, and retry its job. See functions/057_steps.sql.
+-- answer_step: say what became of a step, and retry its job. See functions/057_steps_repair.sql.
 --
 -- Params   id, step. value: JSON text of what the step returned; null: run it again.
 select {schema}.answer_step(%(id)s::bigint, %(step)s, %(value)s::json, %(value)s::text is null)

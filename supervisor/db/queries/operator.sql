@@ -28,36 +28,41 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
 -- Returns  a row per step, in the order in which the job began them. If there are more than most: those that have not
 --          ended, and the latest ones. value: JSON text. cut: whether it is not all of the value. jobs: some of the jobs
 --          that it has gathered, and jobs_all how many are known. failed: if some of these have failed: how many, of how
---          many, and [id, kind, status] of some. steps_all: how many steps the job has.
+--          many, and [id, kind, status] of some. steps_all: how many steps the job has. state: as in the table, or
+--          cancelled: the handler has cancelled the step. needs_answer: its function has run, but the value cannot be
+--          stored or read. The stored form of an error is left out: last_error has its text.
 -- Locks    none.
 -- Index    step_pkey, history_id.
 with known as (
     select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
-           s.until, s.signal, s.jobs
-      from {schema}.step s where s.job_id = %(id)s::bigint
+           s.until, s.signal, s.jobs, s.seen, s.again
+      from {schema}.step s where s.job_id = %(id)s::bigint and s.kind <> 'branch'
      union all
     select e.ordinality, e.name, e.number, e.kind, e.state, e.value, e.failures, e.last_error, e.began_at, e.ended_at,
-           null, null, e.jobs
+           null, null, e.jobs, e.seen, null
       from {schema}.history h
      cross join lateral rows from (json_to_recordset(h.steps) as (
            name text, number integer, kind text, state text, value json, failures integer, last_error text,
-           began_at timestamptz, ended_at timestamptz, jobs bigint[])) with ordinality as e
+           began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer)) with ordinality as e
      where h.id = %(id)s::bigint),
 chosen as materialized (
-    select k.*, count(*) over () as steps_all from known k
-     order by k.ended_at is null desc, k.place desc limit %(most)s::integer)
-select c.name, c.number, c.kind, c.state,
+    select k.*, k.state = 'failed' and k.last_error is not null as erred, count(*) over () as steps_all from known k
+     order by (k.ended_at is null and k.seen is distinct from 0 or k.again = 'answer') is true desc, k.place desc
+     limit %(most)s::integer)
+select c.name, c.number, c.kind, case when c.seen = 0 and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
+       c.again is not distinct from 'answer' as needs_answer,
        left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
-       c.value is not null and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
+       c.value is not null and not c.erred and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
        left(c.last_error, coalesce(%(chars)s::integer, length(c.last_error))) as last_error,
        c.began_at, c.ended_at, nullif(c.until, {parked_at}) as until, c.signal,
        case when %(most)s::integer is null then c.jobs else c.jobs[:10] end as jobs, cardinality(c.jobs) as jobs_all,
-       case when c.kind = 'jobs' and c.state = 'failed' then (
+       case when c.kind = 'jobs' and c.state = 'failed' and json_typeof(c.value -> 'failed') = 'array' then (
            select json_build_object('count', json_array_length(c.value -> 'failed'), 'total', c.value -> 'total', 'jobs',
                                     json_agg(json_build_array(f.one -> 0, f.one -> 1, f.one -> 2)))
              from (select e.one from json_array_elements(c.value -> 'failed') as e (one) limit 10) f) end as failed,
        c.steps_all
   from chosen c
  cross join lateral (
-       select case when %(chars)s::integer is null or pg_column_size(c.value) <= 8192 then c.value::text end as text offset 0) v
+       select case when not c.erred and (%(chars)s::integer is null or pg_column_size(c.value) <= 8192) then c.value::text end as text
+       offset 0) v
  order by c.place, c.name, c.number

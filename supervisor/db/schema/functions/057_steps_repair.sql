@@ -1,33 +1,84 @@
 -- What operators do with the steps of a dead or cancelled job.
 
+-- acted_on: whether the job has begun a step after its handler saw how this one ended. Internal.
+--
+-- Release 0.2.0 does not store when a handler saw a step, so the times decide for its rows.
+create or replace function {schema}.acted_on(p_step {schema}.step) returns boolean
+language sql stable as $fn$
+    select exists (
+        select from {schema}.step s
+         where s.job_id = p_step.job_id and s.kind <> 'branch' and s.place > p_step.place
+           and case when p_step.origin is null then s.began_at >= coalesce(p_step.ended_at, '-infinity')
+                    else p_step.seen > 0 and s.place > p_step.seen end)
+$fn$;
+
+-- answerable: whether an operator may say what became of a step. Internal.
+create or replace function {schema}.answerable(p_step {schema}.step) returns boolean
+language sql stable as $fn$
+    select p_step.kind in ('step', 'transaction')
+           and case when p_step.state <> 'done' or p_step.again = 'answer' then true
+                    when p_step.again = 'answered' then not {schema}.acted_on(p_step)
+                    else false end
+$fn$;
+
 -- named_step: the step of a job that an operator names. Internal.
 --
 -- Params   p_step: the name of a step; if it was used several times: the name, '#' and the number of the use.
---          p_state: only steps in this state; null: in any.
--- Errors   22023 if there is none. The message names the existing steps.
-create or replace function {schema}.named_step(p_id bigint, p_step text, p_state text) returns {schema}.step
+--          p_to_answer: only steps that can be answered.
+-- Errors   22023 if there is none. The message names the steps that there are.
+create or replace function {schema}.named_step(p_id bigint, p_step text, p_to_answer boolean) returns {schema}.step
 language plpgsql stable as $fn$
 declare
-    v_step {schema}.step;
-    v_some text;
-    v_more bigint;
+    v_step    {schema}.step;
+    v_some    text;
+    v_more    bigint;
+    v_doubted boolean;
 begin
     select s.* into v_step from {schema}.step s
-     where s.job_id = p_id and (p_state is null or s.state = p_state)
-       and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
-     order by s.name = p_step limit 1;
-    if found then
+     where s.job_id = p_id and s.kind <> 'branch' and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
+     order by p_to_answer and not {schema}.answerable(s), s.name = p_step limit 1;
+    if found and (not p_to_answer or {schema}.answerable(v_step)) then
         return v_step;
+    elsif v_step.again = 'answered' then
+        raise exception 'job % has begun other steps with the answer for step %, so a correction would not reach them: '
+                        'let it begin again with `supervisor jobs retry % --from STEP`, which repeats that step and all later ones',
+              p_id, translate(quote_literal(p_step), E'\r\n', '  '), p_id using errcode = '22023';
     end if;
-    select string_agg(x.label, ', ' order by x.ord) filter (where x.ord <= 10), count(*) - 10 into v_some, v_more
+    select string_agg(x.label, ', ' order by x.ord) filter (where x.ord <= 10), count(*) - 10, bool_and(x.doubted)
+      into v_some, v_more, v_doubted
       from (select s.name || case when s.number > 1 then '#' || s.number else '' end as label,
+                   s.state = 'begun' and s.again is distinct from 'answer' as doubted,
                    row_number() over (order by s.place, s.name, s.number) as ord
-              from {schema}.step s where s.job_id = p_id and (p_state is null or s.state = p_state)) x;
+              from {schema}.step s
+             where s.job_id = p_id and s.kind <> 'branch' and (not p_to_answer or {schema}.answerable(s))) x;
     raise exception 'job % has no step %', p_id,
-          case when v_some is null then case p_state when 'begun' then 'in doubt: retry it instead' else 'yet' end
-               else quote_literal(p_step) || case p_state when 'begun' then ' in doubt' else '' end || ', only '
-                    || translate(v_some, E'\r\n', '  ') || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
+          case when v_some is null then case when p_to_answer then 'in doubt: retry it instead' else 'yet' end
+               else quote_literal(p_step)
+                    || case when not p_to_answer then '' when v_doubted then ' in doubt' else ' that can be answered' end
+                    || ', only ' || translate(v_some, E'\r\n', '  ')
+                    || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
           using errcode = '22023';
+end
+$fn$;
+
+-- reopen_steps: prepare the steps of jobs that an operator has retried. Internal; called by retry_job.
+--
+-- What a handler has handled stays, so that its next run takes the same way. Only what ended the job is tried again.
+create or replace function {schema}.reopen_steps(p_ids bigint[]) returns void
+language plpgsql as $fn$
+begin
+    update {schema}.step s
+       set again = case when s.again = 'retry' then 'next' else s.again end, failures = 0
+     where s.job_id = any (p_ids) and (s.state = 'begun' or s.again in ('retry', 'next'));
+    -- Release 0.2.0 does not mark the wait whose failure ended the job. The cause may be gone: a signal came late, or a
+    -- gathered job was retried.
+    with last as materialized (
+        select s.job_id, s.name, s.number, s.jobs is null as anew from {schema}.step s
+         where s.job_id = any (p_ids) and s.state = 'failed' and s.origin is null and not {schema}.acted_on(s)),
+    forgotten as (
+        delete from {schema}.step s using last l where l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
+    update {schema}.step s set state = 'waiting', ended_at = null
+      from last l where not l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
 end
 $fn$;
 
@@ -40,7 +91,7 @@ declare
     v_place integer := 0;
 begin
     if p_from is not null then
-        v_place := ({schema}.named_step(p_id, p_from, null)).place;
+        v_place := ({schema}.named_step(p_id, p_from, false)).place;
     end if;
     delete from {schema}.step s where s.job_id = p_id and s.place >= v_place;
 end
@@ -63,8 +114,10 @@ begin
 end
 $fn$;
 
--- answer_step: say what became of a step that is in doubt, and retry its job. A command of operators.
+-- answer_step: say what became of a step, and retry its job. A command of operators.
 --
+-- Steps    A function or a transaction that is in doubt, has failed, or whose value cannot be stored or read. An answer
+--          can be corrected until the job has begun another step with it.
 -- Params   p_step: as in named_step. p_value: what the step returned. p_again: it did not happen, so run it again.
 -- Returns  the id; no row if the job is not dead.
 -- Rights   as retry_job.
@@ -81,11 +134,15 @@ begin
     if not found then
         return;
     end if;
-    v_step := {schema}.named_step(p_id, p_step, 'begun');
-    if p_again then
+    v_step := {schema}.named_step(p_id, p_step, true);
+    if p_again and v_step.origin is null then
         delete from {schema}.step s where s.job_id = p_id and s.name = v_step.name and s.number = v_step.number;
     else
-        update {schema}.step s set state = 'done', value = p_value, ended_at = clock_timestamp()
+        -- The row keeps its origin, so that the same branch of the handler finds it, with the same step_key.
+        update {schema}.step s
+           set state = case when p_again then 'failed' else 'done' end, again = case when p_again then 'next' else 'answered' end,
+               value = p_value, seen = null, until = null, ended_at = clock_timestamp(),
+               last_error = coalesce(s.last_error, case when p_again then 'an operator has said that it has not happened' end)
          where s.job_id = p_id and s.name = v_step.name and s.number = v_step.number;
     end if;
     return query select * from {schema}.retry_job(array[p_id]);

@@ -27,10 +27,7 @@ begin
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
      where j.id = any (v_back) and j.fair_key is not null having count(*) > 0;
     if v_gated is not null then
-        -- The cause of a failure may be gone: a signal came late, or a gathered job was retried.
-        delete from {schema}.step s where s.job_id = any (v_gated) and s.state = 'failed' and s.jobs is null;
-        update {schema}.step s set state = 'waiting', ended_at = null where s.job_id = any (v_gated) and s.state = 'failed';
-        update {schema}.step s set failures = 0 where s.job_id = any (v_gated) and s.state = 'begun';
+        perform {schema}.reopen_steps(v_gated);
         perform {schema}.enter_gates(v_gated);
     end if;
     return query select unnest(v_back);

@@ -1,0 +1,1 @@
+"""Durable jobs: the law of docs/durable.md."""
