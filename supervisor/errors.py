@@ -243,7 +243,7 @@ class SignalTimeout(SupervisorError, TimeoutError):
 
 
 class FailedJob(NamedTuple):
-    """A gathered job that has failed. *status* is dead, cancelled, or gone if its record was deleted."""
+    """A gathered job that has failed. *status* is dead, cancelled, or gone if its record or its result is missing."""
 
     id: int
     kind: str
@@ -277,10 +277,10 @@ class JobsFailed(SupervisorError):
     def __str__(self) -> str:
         named = "; ".join(map(str, self.failed[: self._NAMED]))
         more = f"; and {len(self.failed) - self._NAMED} more" if len(self.failed) > self._NAMED else ""
-        return (
-            f"{len(self.failed)} of {self.total} jobs of step {self.step!r} failed: {named}{more}. "
-            "Retry them, and then this job"
-        )
+        remedy = "Retry them, and then this job"
+        if any(one.status == "gone" for one in self.failed):
+            remedy = f"To run all of them anew, retry this job with --from {self.step!r}"
+        return f"{len(self.failed)} of {self.total} jobs of step {self.step!r} failed: {named}{more}. {remedy}"
 
 
 class JobUnknown(SupervisorError):

@@ -229,6 +229,11 @@ class _Client:
         return adapter.run(_bulk(adapter, where, jobs, None, word))
 
 
+def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
+    """What `enqueue_many` does, as a part of another operation on *adapter*."""
+    return _bulk(adapter, schema, jobs, None, "skip")
+
+
 def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[Enqueued]:
     with sending([like]) as span:
         [carried] = span.carried([like])

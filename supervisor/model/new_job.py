@@ -250,6 +250,13 @@ class NewJob:
         object.__setattr__(made, "headers_json", merged)
         return made
 
+    def with_header(self, name: str, value: str) -> NewJob:
+        """Return this job with the header *name*, in place of one that it has. Raises InvalidJob if it does not fit."""
+        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        made = copy(self)
+        object.__setattr__(made, "headers_json", encode_headers({**own, name: value}))
+        return made
+
     def with_payload(self, payload: JsonText) -> NewJob:
         """Return this job with another payload."""
         made = copy(self)

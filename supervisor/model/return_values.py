@@ -18,7 +18,7 @@ import inspect
 import typing
 from collections.abc import Callable, Sequence
 from functools import partial
-from types import SimpleNamespace, UnionType
+from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
@@ -118,6 +118,15 @@ class Returns:
     def decode(self, text: str) -> Any:
         """Return the result that was stored as *text*. Raises Unstorable if it does not fit the annotation."""
         return self._form.decode(text)
+
+
+def returns_nothing(fn: Callable[..., object], *, each: bool = False) -> bool:
+    """Whether the return annotation of *fn* allows only None. *each* is as for `Returned`."""
+    try:
+        whole = _annotation(fn)
+    except Unstorable:
+        return False
+    return whole is NoneType or (each and _entry(whole) in (None, NoneType))
 
 
 def _annotation(fn: Callable[..., object]) -> Any:

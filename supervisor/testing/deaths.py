@@ -131,6 +131,8 @@ class _Mortal(OnConnection):
         if step.kind == "step" and (step.state == "done" or error is not None):
             self._process.at(f"after the call of {name}, before that is stored")
         await super().store(run, step, error, ran_s)
+        if (step.kind, step.state) == ("jobs", "begun"):
+            return
         self._process.at(f"after {'the start of ' if step.state == 'begun' and error is None else ''}{name} is stored")
 
     async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
@@ -139,9 +141,9 @@ class _Mortal(OnConnection):
         self._process.at(f"after the {'start' if answer.state == 'waiting' else 'end'} of the wait {_name(wait)}")
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         self._process.lives()
-        return await super().gather(run, wait, jobs)
+        await super().gather(run, name, number, jobs)
 
     @asynccontextmanager
     async def connection(self) -> AsyncIterator[Any]:

@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from supervisor.adapters import psycopg
-from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
 from supervisor.model.handler import registry
 from supervisor.testing import own_loop
+from supervisor.worker.durable import children_store
 from supervisor.worker.job_services import Offers
 from supervisor.worker.step_store import finish_on
 from supervisor.worker.transactions import Transactions
@@ -33,7 +33,8 @@ from supervisor.worker.transactions import Transactions
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.steps import GatheredJob, StoredStep, Wait
+    from supervisor.db.queries.gathering import GatheredJob
+    from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.model.new_job import NewJob
     from supervisor.worker.run import Run
 
@@ -86,13 +87,12 @@ class OneRun:
             self.due_in_s = seconds if self.due_in_s is None else min(seconds, self.due_in_s)
         return WaitAnswer("waiting", None, None)
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
-        """Let the run wait: nothing runs *jobs*."""
-        return WaitAnswer("waiting", None, None)
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+        """Do nothing: nothing runs *jobs*."""
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
-        """Fail: a run without a database never sees the end of other jobs."""
-        raise NotImplementedError
+    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+        """None has ended: a run without a database gets here only if it has gathered no jobs."""
+        return []
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* for a plain handler."""
@@ -142,14 +142,15 @@ class OnConnection:
             raise LeaseLost(job.id)
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
-        """Enqueue *jobs* and let *run* wait for them. Raises LeaseLost."""
-        made = await self._use(lambda: enqueue_many(self._conn, jobs, schema=self.schema))
-        return await self.wait(run, wait._replace(jobs=tuple(one.id for one in made)))
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+        """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
+        operation = children_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
+        if not await self._kept(operation):
+            raise LeaseLost(run.job.id)
 
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
-        """How the jobs *ids* have ended, in this order."""
-        return await self._kept(testing_sql.gathered(self.schema, ids))
+    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+        """How the jobs of a step have ended, in their order."""
+        return await self._kept(children_store.ends(self.schema, run, name, number, ids))
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* for a plain handler: on the caller's event loop, or in one of its own."""

@@ -13,18 +13,17 @@ Elsewhere: what a run does with its steps (steps.py); the statements (db/queries
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from supervisor.client.enqueueing import enqueue_many
-from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
+from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import steps as steps_sql
-from supervisor.db.queries.steps import GatheredJob, StepNote, StoredStep, Wait, WaitAnswer
+from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.errors import DatabaseUnavailable, LeaseLost
-from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.durable.children_store import WorkerChildren
 from supervisor.worker.run import Run
 
 T = TypeVar("T")
@@ -34,10 +33,6 @@ _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
 
 log = get_logger("worker")
-
-
-class _NotHeld(Exception):
-    """The session does not hold the run."""
 
 
 class StepStore:
@@ -64,6 +59,8 @@ class StepStore:
         self._waiting: list[tuple[Run, StepNote, asyncio.Future[None]]] = []
         self._sending: asyncio.Task[None] | None = None
         self._repeats = LogThrottle()
+        of_gathers = WorkerChildren(link, schema, session)
+        self.gather, self.gathered = of_gathers.gather, of_gathers.gathered
 
     async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
         """Store *step*, and return when it is stored.
@@ -153,27 +150,6 @@ class StepStore:
             self._ended(run, wait.kind, answer.state)
         return answer
 
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
-        """Enqueue *jobs* and let *run* wait for them, in one transaction. Raises as `store` does."""
-
-        async def begin(session: int, conn: Any) -> WaitAnswer:
-            begun = await steps_sql.steps_of(conn, self._schema, run.job.id)
-            if any((step.name, step.number) == (wait.name, wait.number) for step in begun):
-                added = wait  # an earlier try has done it, and its answer was lost
-            else:
-                made = await enqueue_many(conn, jobs, schema=self._schema)
-                added = wait._replace(jobs=tuple(one.id for one in made))
-            answer = await steps_sql.wait_step(conn, self._schema, session, run.job.id, run.job.token, added)
-            if answer.state is None:
-                raise _NotHeld  # this undoes the jobs
-            return answer
-
-        return await self._waited(run, lambda session, conn: in_transaction(conn, partial(begin, session)))
-
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
-        """How the jobs *ids* have ended, in this order."""
-        return await self._ask(run, lambda conn: steps_sql.gathered(conn, self._schema, ids))
-
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* on the worker's event loop, while the calling thread waits."""
         return finish_on(self._loop, work)
@@ -182,12 +158,9 @@ class StepStore:
         """The answer to a wait of *run*. Raises LeaseLost if the run has lost its job."""
         while True:
             session = self._session()
-            try:
-                answer = await self._ask(run, partial(work, session))
-                if answer.state is not None:
-                    return answer
-            except _NotHeld:
-                pass
+            answer = await self._ask(run, partial(work, session))
+            if answer.state is not None:
+                return answer
             if self._is_lost(run, session):
                 raise LeaseLost(run.job.id)
             await asyncio.sleep(_MOVED_S)

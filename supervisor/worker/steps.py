@@ -30,11 +30,9 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 from uuid import UUID, uuid5
 
-from pydantic_core import to_json
-
 from supervisor.adapters.operation import drive, drive_async
-from supervisor.db.queries.steps import GatheredJob, StoredStep, Wait, WaitAnswer
-from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed, SignalTimeout
+from supervisor.db.queries.steps import StoredStep, Wait, WaitAnswer
+from supervisor.errors import InvalidJob, InvalidStep, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.handler import Handler
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
@@ -43,16 +41,14 @@ from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.payload import check_key
 from supervisor.model.return_values import Returned, Unstorable
 from supervisor.model.steps import (
-    MAX_GATHERED,
-    MAX_GATHERED_BYTES,
     MAX_STEP_BYTES,
     MAX_STEP_NAME_BYTES,
-    PARENT_HEADER,
     Found,
     Waiting,
     inside_step,
 )
 from supervisor.runtime.log import get_logger
+from supervisor.worker.durable import children
 from supervisor.worker.step_transaction import WorkerStepTransaction
 
 if TYPE_CHECKING:
@@ -70,7 +66,7 @@ T = TypeVar("T")
 log = get_logger("worker")
 
 
-class Store(Protocol):
+class Store(children.Children, Protocol):
     """Where the steps of runs are stored: StepStore in a worker, those of testing/job_services.py in a test."""
 
     async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
@@ -83,14 +79,6 @@ class Store(Protocol):
 
     async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
         """Let *run* wait, or learn that its wait is over."""
-        ...
-
-    async def gather(self, run: Run, wait: Wait, jobs: Sequence[NewJob]) -> WaitAnswer:
-        """Enqueue *jobs* and let *run* wait for them."""
-        ...
-
-    async def gathered(self, run: Run, ids: Sequence[int]) -> list[GatheredJob]:
-        """How the jobs *ids* have ended, in this order."""
         ...
 
     def finish(self, work: Awaitable[T]) -> T:
@@ -190,10 +178,7 @@ class WorkerSteps:
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Run *jobs* and return their results."""
         jobs = list(jobs)
-        if any(not isinstance(job, NewJob) for job in jobs):
-            raise self.invalid(name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
-        if len(jobs) > MAX_GATHERED:
-            raise self.invalid(name, f"it gathers {len(jobs)} jobs, the limit is {MAX_GATHERED}: gather them in parts")
+        children.check(self._run, name, jobs)
         return self._drive(self._gather(name, self.next_number(name), jobs))
 
     def key(self, name: str) -> str:
@@ -280,49 +265,20 @@ class WorkerSteps:
 
     def _gather(self, name: str, number: int, jobs: list[NewJob]) -> _Procedure:
         stored = yield from self.begin(name, number, "jobs")
-        if stored is None or stored.state not in ("done", "failed"):
-            place = self.place() if stored is None else stored.place
-            wait = Wait(name, number, place, "jobs")
-            ended: list[GatheredJob] = []
-            if stored is not None or jobs:
-                if stored is None:
-                    own = {PARENT_HEADER: str(self._run.job.id)}
-                    children = [job.with_headers(own) for job in jobs]
-                    answer = yield _Ask(partial(self._store.gather, self._run, wait, children))
-                else:
-                    answer = yield _Ask(partial(self._store.wait, self._run, wait))
-                if answer.state == "waiting":
-                    yield from self._leave()
-                ended = yield _Ask(partial(self._store.gathered, self._run, answer.jobs))
-            stored = self._ended(StoredStep(name, number, place, "jobs", "done", None, 0), jobs, ended)
+        run, store = self._run, self._store
+        if stored is None:
+            stored = StoredStep(name, number, self.place(), "jobs", "begun", None, 0)
             yield self._stored(stored)
-        value = self.plain(stored.value)
-        if stored.state == "failed":
-            raise JobsFailed(name, [FailedJob(*one) for one in value["failed"]], value["total"])
-        return [self._result(name, kind, result) for kind, result in value]
-
-    def _ended(self, step: StoredStep, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> StoredStep:
-        """The end of a step that gathers *jobs*: their kinds and results, or which of them have failed."""
-        kinds = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
-        both = list(zip(ended, kinds, strict=True))
-        failed = [
-            FailedJob(one.id, kind, one.status or "gone", one.reason, one.error)
-            for one, kind in both
-            if one.status != "done"
-        ]
-        value: Any = [(kind, self.plain(one.value)) for one, kind in both]
-        if failed:
-            value = {"failed": [list(one) for one in failed], "total": len(ended)}
-        try:
-            text = self.plain_text(value, MAX_GATHERED_BYTES)
-        except Unstorable as error:
-            raise self.invalid(step.name, f"the results of its jobs cannot be stored: {error}") from error
-        return step._replace(state="failed" if failed else "done", value=text)
-
-    def _result(self, name: str, kind: str, result: Any) -> Any:
-        """The result of a gathered job, read by the return annotation of its handler if this worker has it."""
-        handler = self._handlers.get(kind)
-        return result if handler is None else self._decoded(name, _form(handler.fn), to_json(result).decode())
+        if stored.state not in ("done", "failed"):
+            yield _Ask(partial(store.gather, run, name, number, jobs))
+            wait = Wait(name, number, stored.place, "jobs")
+            if jobs and (yield _Ask(partial(store.wait, run, wait))).state == "waiting":
+                yield from self._leave()
+            state, text = children.outcome(run, name, jobs, (yield _Ask(partial(store.gathered, run, name, number))))
+            stored = stored._replace(state=state, value=text)
+            yield self._stored(stored)
+        text = yield _Ask(partial(children.whole, store, run, name, number, stored.value or "null"))
+        return children.value(run, name, stored.state, text, self._handlers)
 
     def _leave(self) -> _Procedure:
         """End this run, which waits, once no step of it runs."""

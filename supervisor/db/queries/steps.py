@@ -130,9 +130,3 @@ def waiting(session: int, job_id: int, token: int, wait: Wait) -> dict[str, obje
     """The parameters of wait_step."""
     given = wait._asdict() | {"jobs": None if wait.jobs is None else numbers(wait.jobs)}
     return {"session": session, "id": job_id, "claims": token, **given}
-
-
-async def gathered(conn: AsyncConnection[Any], schema: str, ids: Sequence[int]) -> list[GatheredJob]:
-    """How the jobs *ids* have ended, in this order."""
-    found = {row[0]: readable(GatheredJob(*row)) for row in await rows(conn, schema, "gathered", ids=numbers(ids))}
-    return [found[job_id] for job_id in ids]

@@ -6,6 +6,7 @@ Rows and indexes hold the values that are defined here, so changing one needs a 
 from typing import Final
 
 from supervisor.model.backoff import JITTER
+from supervisor.model.steps import PARENT_HEADER
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -28,6 +29,9 @@ NEED_GATE: Final = 7
 NEED_HEADER: Final = "supervisor-need:"
 """This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
 
+WANTED_HEADER: Final = "supervisor-result-wanted"
+"""The header of a job that another producer has added, and that a job gathers because of its unique key."""
+
 TURN_GATE: Final = 10
 """`gate_note.gate` of a note that a job with a fair_key is due, and needs a place in its lane."""
 
@@ -45,6 +49,8 @@ PLACEHOLDERS: Final = {
     "need_gate": str(NEED_GATE),
     "turn_gate": str(TURN_GATE),
     "need_header": f"'{NEED_HEADER}'",
+    "parent_header": f"'{PARENT_HEADER}'",
+    "wanted_header": f"'{WANTED_HEADER}'",
     "cancelled_gate": str(CANCELLED_GATE),
     "dead_gate": str(DEAD_GATE),
     "gate_names": "array['" + "', '".join(GATES) + "']",

@@ -433,8 +433,11 @@ begin
         end loop;
     end loop;
     if {step_gate} = any (v_gates) then
+        perform {schema}.cancel_unwanted(array(
+            select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+             where n.gate = {step_gate} and n.key like 'c:%'));
         v_in := v_in || {schema}.pass_steps(array(
-            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate}));
+            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'));
     end if;
     if {need_gate} = any (v_gates) then
         v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});

@@ -272,6 +272,7 @@ begin
     if not exists (select from {schema}.step s where s.job_id = any (p_ids)) then
         return;
     end if;
+    perform {schema}.drop_given_up(p_ids);
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
     with gone as materialized (
         delete from {schema}.step s where s.job_id = any (p_ids) returning s.*)

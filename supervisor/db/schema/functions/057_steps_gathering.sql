@@ -1,5 +1,13 @@
--- Jobs that a job has started and waits for (job.gather).
+-- Jobs that a job has started and waits for (job.gather). They are the members of the gather.
 --
+--   resume_gather --none yet--> the worker enqueues them --> begin_gather --all have ended--> gathered_ends
+--
+-- Links            A row of job_after with failed = 'gather': its parent is the member, its child the job that gathers.
+--                  It wakes that job when the member ends, and keeps the member's result from being pruned. It stays
+--                  until that job is done, is removed or starts afresh. It outlives a cancel.
+-- Own members      have the id of the gathering job in a header. Any other member held a unique key first, or was replaced
+--                  by a producer. Only own members are ever cancelled (057_steps_gathering_cancel.sql).
+-- What must hold   A dead letter is pruned only after its links. So a linked job that is nowhere to be found is done.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last usually end last.
@@ -20,18 +28,225 @@ begin
 end
 $fn$;
 
--- cancel_gathered: cancel the jobs that a cancelled job has started and waits for. Internal; called by bury.
+-- link_gathered: make sure that these members wake the job p_id when they end, and that they keep their results.
+-- Internal; the caller has locked the row of p_id. The call may be repeated.
 --
--- Rights   those of its owner: a worker may not give the commands of operators.
-create or replace function {schema}.cancel_gathered(p_id bigint) returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+-- Retries  Own members that were cancelled only because p_id was are put back. One whose unique key is taken by now
+--          stays cancelled, and the gather fails with that.
+-- Errors   55P03 if an own member was cancelled and still runs. The caller tries again: then the member can be put back,
+--          or its unique key is free.
+-- Locks    members that have no link yet. A transaction that is ending one of them cannot see the new link, so this waits
+--          for it.
+-- Rights   those of its owner: a worker may not add links, nor give the commands of operators.
+create or replace function {schema}.link_gathered(p_id bigint, p_members bigint[]) returns void
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
 declare
-    v_ids bigint[];
+    v_new       bigint[];
+    v_withdrawn bigint[];
+    v_id        bigint;
 begin
-    with gone as (delete from {schema}.job_after l where l.child = p_id and l.failed = 'gather' returning l.parent)
-    select array_agg(g.parent) into v_ids from gone g;
-    if v_ids is not null then
-        perform {schema}.cancel_job(v_ids);
+    select array_agg(m.id) filter (where l.there is null), array_agg(m.id) filter (where l.withdrawn) into v_new, v_withdrawn
+      from (select distinct unnest(p_members) as id) m
+      left join lateral (select true as there, x.withdrawn from {schema}.job_after x
+                          where x.parent = m.id and x.child = p_id offset 0) l on true;
+    if v_new is null and v_withdrawn is null then
+        return;
     end if;
+    perform from {schema}.dead_letter d where d.id = any (v_new || v_withdrawn) order by d.id for key share;
+    perform from {schema}.job j where j.id = any (v_new || v_withdrawn) order by j.id for key share;
+    select j.id into v_id from {schema}.job j
+     where j.id = any (v_new || v_withdrawn) and j.cancel_at is not null and j.headers ->> {parent_header} = p_id::text limit 1;
+    if found then
+        raise exception 'job %, which was cancelled, has not stopped yet', v_id using errcode = '55P03';
+    end if;
+    insert into {schema}.job_after (parent, child, failed)
+    select m.id, p_id, 'gather' from unnest(v_new) as m (id)
+     where exists (select from {schema}.job j where j.id = m.id)
+        or exists (select from {schema}.dead_letter d where d.id = m.id)
+        or exists (select from {schema}.result r where r.job_id = m.id);
+    update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
+     where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
+    update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child = p_id;
+    v_withdrawn := array(select d.id from {schema}.dead_letter d
+                          where d.id = any (v_withdrawn) and d.status = 'cancelled' and d.reason = 'operator'
+                            and d.headers ->> {parent_header} = p_id::text order by d.id);
+    if v_withdrawn <> '{}' then
+        begin
+            perform {schema}.retry_job(v_withdrawn);
+        exception when unique_violation then
+            foreach v_id in array v_withdrawn loop
+                begin
+                    perform {schema}.retry_job(array[v_id]);
+                exception when unique_violation then
+                    null;  -- the gather reports it as cancelled
+                end;
+            end loop;
+        end;
+    end if;
+end
+$fn$;
+
+-- resume_gather: lock a running job for one of its gathers, and repair the links if the gather has members.
+--
+-- Params   p_session, p_id, p_claims: the run. p_name, p_number: the step, which is stored.
+-- Returns  whether it has members. If not, the caller enqueues them and calls begin_gather, in the same transaction.
+--          null: the run has lost its job.
+create or replace function {schema}.resume_gather(p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer)
+returns boolean
+language plpgsql as $fn$
+declare
+    v_members bigint[];
+begin
+    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+        return null;
+    end if;
+    select s.jobs into v_members from {schema}.step s where s.job_id = p_id and s.name = p_name and s.number = p_number;
+    if not found then
+        raise exception 'job % has no step %', p_id, quote_literal(p_name) using errcode = '22023';
+    end if;
+    if v_members is not null then
+        perform {schema}.link_gathered(p_id, v_members);
+    end if;
+    return v_members is not null;
+end
+$fn$;
+
+-- gather_circle: find a member that cannot end before the job p_id has. Internal.
+--
+-- This follows what the members wait for: other jobs, and whoever comes first at their ordering_key. That is the job that
+-- holds the key, or a retried job, which has an old id and may go on with a gather.
+-- Returns  the member, and the ordering_key on its way to p_id, if there is one. No row: there is no such member.
+create or replace function {schema}.gather_circle(p_id bigint, p_members bigint[]) returns table (member bigint, ordering_key text)
+language plpgsql stable
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
+declare
+    v_from bigint[] := p_members;
+    v_half bigint[];
+    v_met  boolean;
+    v_key  text;
+begin
+    -- One walk from all members visits each job once. Only if it meets p_id, halving finds the member.
+    v_half := v_from;
+    loop
+        with recursive way (id, key, first_key) as (
+            select m.id, null::text collate "C", null::text collate "C" from unnest(v_half) as m (id)
+             union
+            select n.id, n.key, case when cardinality(v_half) = 1 then coalesce(w.first_key, n.key) end
+              from way w
+             cross join lateral (
+                   select l.parent, null from {schema}.job_after l where l.child = w.id and l.withdrawn is null and w.id <> p_id
+                      and exists (select from {schema}.job j where j.id = l.parent)
+                    union all
+                   select null, g.ordering_key from {schema}.gated g
+                    where g.job_id = w.id and g.gate in ({parents_gate}, {order_gate}) and g.ordering_key is not null
+                    union all
+                   select h.job_id, null from {schema}.gated h
+                    where h.ordering_key = w.key
+                      and (h.gate is null or h.gate in ({concurrency_gate}, {rate_gate}) or (h.gate = {dead_gate} and h.ordering_hold))
+                    union all
+                   select f.job_id, null
+                     from (select g.job_id from {schema}.gated g where g.ordering_key = w.key and g.gate = {order_gate}
+                            order by g.job_id limit 100) f
+                    where exists (select from {schema}.job_after l where l.child = f.job_id)) n (id, key))
+        select true, w.first_key into v_met, v_key from way w where w.id = p_id limit 1;
+        if v_met is null and cardinality(v_half) = cardinality(v_from) then
+            return;
+        elsif v_met and cardinality(v_half) = 1 then
+            return query select v_half[1], v_key;
+            return;
+        end if;
+        v_from := case when v_met then v_half else v_from[cardinality(v_half) + 1:] end;
+        v_half := v_from[1:greatest(cardinality(v_from) / 2, 1)];
+    end loop;
+end
+$fn$;
+
+-- begin_gather: store the members of a gather. Called after resume_gather, and after the members were enqueued.
+--
+-- Params   p_members: in the order of their results; an id occurs twice if two jobs had one unique key. p_found: those
+--          that were not added, because they held the key already.
+-- Returns  no row if all is well. Otherwise a member that waits for p_id, as in gather_circle. Nothing is stored then, and
+--          the caller undoes its transaction.
+-- Locks    that of order_links, if a member can wait for another job: two gathers could close a circle together.
+-- Rights   those of its owner, as link_gathered.
+create or replace function {schema}.begin_gather(p_id bigint, p_name text, p_number integer, p_members bigint[], p_found bigint[])
+returns table (member bigint, ordering_key text)
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
+declare
+    v_may_wait bigint[] := p_found || array(
+        select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));
+begin
+    if v_may_wait <> '{}' then
+        perform {schema}.order_links();
+        return query select c.member, c.ordering_key from {schema}.gather_circle(p_id, v_may_wait) c;
+        if found then
+            return;
+        end if;
+    end if;
+    update {schema}.step s set jobs = p_members where s.job_id = p_id and s.name = p_name and s.number = p_number;
+    perform {schema}.link_gathered(p_id, p_members);
+end
+$fn$;
+
+-- gathered_ends: how members of the job p_id have ended.
+--
+-- Returns  a row for each of the first ids, in their order: as many as have 8 MiB together, and at least one. kind and
+--          status are null if the job's record is gone. value: JSON text; null: no result is stored. owed: the worker that
+--          has ended the job lives, and is still to store the result.
+-- Expiry   A result counts for as long as it is there.
+create or replace function {schema}.gathered_ends(p_id bigint, p_members bigint[])
+returns table (id bigint, kind text, status text, value text, reason text, last_error text, owed boolean)
+language plpgsql stable
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
+#variable_conflict use_column
+declare
+    v_bytes bigint := 0;
+begin
+    foreach id in array p_members loop
+        select coalesce(j.kind, d.kind, h.kind),
+               case when j.id is not null then case when j.lease is null then 'queued' else 'running' end
+                    when d.id is not null then d.status
+                    when r.job_id is not null or h.kind is not null or l.parent is not null then 'done' end,
+               case when r.owed_by is null then r.value::text end, d.reason, coalesce(j.last_error, d.last_error),
+               r.owed_by is not null and exists (select from {schema}.session s where s.id = r.owed_by and s.closed_at is null)
+          into kind, status, value, reason, last_error, owed
+          from (select gathered_ends.id) m
+          left join {schema}.job j on j.id = m.id
+          left join {schema}.dead_letter d on d.id = m.id
+          left join {schema}.result r on r.job_id = m.id
+          left join {schema}.job_after l on l.parent = m.id and l.child = p_id
+          left join lateral (select x.kind from {schema}.history x where x.id = m.id limit 1) h on true;
+        return next;
+        v_bytes := v_bytes + coalesce(octet_length(value), 0) + coalesce(octet_length(last_error), 0);
+        exit when v_bytes >= 8388608;
+    end loop;
 end
 $fn$;

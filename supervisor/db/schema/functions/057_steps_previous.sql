@@ -59,8 +59,9 @@ begin
             raise exception 'step % of job % has begun in a transaction that was still ending', quote_literal(p_name), p_id
                 using errcode = '40001';  -- undoes the jobs that were added again; the caller tries once more
         end if;
-        -- Two of them may be the same job, because of its unique_key.
-        insert into {schema}.job_after (parent, child, failed) select distinct j.id, p_id, 'gather' from unnest(p_jobs) as j (id);
+    end if;
+    if v_step.state = 'waiting' and v_step.jobs is not null then
+        perform {schema}.link_gathered(p_id, v_step.jobs);
     end if;
     state := v_step.state;
     value := v_step.value::text;

@@ -94,6 +94,7 @@ begin
         v_place := ({schema}.named_step(p_id, p_from, false)).place;
     end if;
     delete from {schema}.step s where s.job_id = p_id and s.place >= v_place;
+    perform {schema}.drop_gathered(p_id);
 end
 $fn$;
 

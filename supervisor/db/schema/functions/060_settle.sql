@@ -168,6 +168,9 @@ begin
         if p_job.gated then
             perform {schema}.go_back(p_job.id, v_run_at, p_event not in ('released', 'interrupted', 'suspect'));
         end if;
+        if p_event = 'waiting' then
+            perform {schema}.drop_given_up(array[p_job.id]);
+        end if;
         if p_event in ('unavailable', 'held') then
             perform {schema}.wait_for_need(p_job, p_reason, p_event = 'unavailable', p_delay_s);
         end if;

@@ -137,7 +137,10 @@ begin
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
     delete from {schema}.result r where r.job_id = any (array(
-        select x.job_id from {schema}.result x where x.expires_at < clock_timestamp() order by x.expires_at limit p_limit));
+        select x.job_id from {schema}.result x
+         where x.expires_at < v_now
+           and not exists (select from {schema}.job_after l where l.parent = x.job_id and l.failed = 'gather' offset 0)
+         order by x.expires_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
     -- Every run may leave a log, so these go in larger batches.

@@ -1,0 +1,78 @@
+"""The statements of `job.gather`, with one operation for each. A member is a job that is gathered.
+
+Elsewhere: the SQL functions (schema/functions/057_steps_gathering.sql); the caller (worker/durable/children.py).
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from supervisor.adapters.operation import Operation
+from supervisor.db.queries.worker import numbers
+from supervisor.db.sending import ask
+from supervisor.runtime.encryption import open_
+
+
+class GatheredJob(NamedTuple):
+    """How a gathered job has ended.
+
+    Attributes:
+        kind, status: None if its record is gone.
+        value: Its result as JSON text. None if none is stored.
+        owed: Whether its worker is still to store the result.
+    """
+
+    id: int
+    kind: str | None
+    status: str | None
+    value: str | None
+    reason: str | None
+    error: str | None
+    owed: bool = False
+
+
+class Circle(NamedTuple):
+    """A member that waits for the job that gathers it, and the ordering_key on the way, if there is one."""
+
+    member: int
+    ordering_key: str | None
+
+
+def resume(schema: str, session: int, job_id: int, token: int, name: str, number: int) -> Operation[bool | None]:
+    """Lock the job and repair the links. Return whether the gather has members; None if the run has lost its job."""
+    [row] = yield from ask(schema, "resume_gather", session=session, id=job_id, claims=token, name=name, number=number)
+    return None if row[0] is None else bool(row[0])
+
+
+def begin(
+    schema: str, job_id: int, name: str, number: int, members: Sequence[int], found: Sequence[int]
+) -> Operation[Circle | None]:
+    """Store *members*, of which *found* were there before. After a Circle the caller must undo its transaction."""
+    rows = yield from ask(
+        schema, "begin_gather", id=job_id, name=name, number=number, members=numbers(members), found=numbers(found)
+    )
+    return Circle(*rows[0]) if rows else None
+
+
+def members(schema: str, job_id: int, name: str, number: int) -> Operation[list[int]]:
+    """The members of a gather that has not ended, in their order."""
+    return [row[0] for row in (yield from ask(schema, "gather_members", id=job_id, name=name, number=number))]
+
+
+def first_ends(schema: str, job_id: int, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
+    """How the first of *ids* have ended: as many as fit into one answer. Their values may be encrypted."""
+    return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_ends", id=job_id, members=numbers(ids)))]
+
+
+def readable(ended: Sequence[GatheredJob]) -> list[GatheredJob]:
+    """Return *ended* with decrypted values. Raises CannotDecrypt."""
+    return [one if one.value is None else one._replace(value=open_(one.value)) for one in ended]
+
+
+def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:
+    """The kind of each of these jobs whose record is there."""
+    return {row[0]: row[1] for row in (yield from ask(schema, "gathered_kinds", ids=numbers(ids)))}
+
+
+def limit_lock_wait(schema: str, ms: int) -> Operation[None]:
+    """Let the rest of the transaction wait for a lock for at most *ms*."""
+    yield from ask(schema, "limit_lock_wait", ms=str(ms))

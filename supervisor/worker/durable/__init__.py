@@ -1,0 +1,1 @@
+"""Durable jobs: the journal of their steps, and the runs that follow it."""
