@@ -125,7 +125,7 @@ def says_away(error: BaseException | None) -> bool:
 def _is_about_connection(error: BaseException) -> bool:
     if isinstance(error, ConnectionError | TimeoutError | socket.gaierror):
         return True
-    if isinstance(error, OSError) and error.errno in _ERRNOS:
+    if isinstance(error, OSError) and isinstance(error.errno, int) and error.errno in _ERRNOS:
         return True
     names = {kind.__name__ for kind in type(error).__mro__}
     return not names.isdisjoint(_AWAY) and names.isdisjoint(_MISUSED)

@@ -1,0 +1,169 @@
+"""What a later run gets in place of a part of an error that could not be stored.
+
+Always true: a use of a stand-in gives what the original gave, or calls `refuse`. Only `repr` and `type` may differ.
+
+Elsewhere: which values become stand-ins (stored_values.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any, Final, Literal, NoReturn, TypeAlias
+
+Refuse: TypeAlias = Callable[[str], NoReturn]
+
+_probing: Final = ContextVar("probing", default=False)
+
+
+class NotKept(Exception):
+    """Raised instead of a refusal inside `probing`."""
+
+
+@contextmanager
+def probing() -> Iterator[None]:
+    """Inside, stand-ins raise NotKept: a look by this package must not stop the job."""
+    token = _probing.set(True)
+    try:
+        yield
+    finally:
+        _probing.reset(token)
+
+
+def not_kept(refuse: Refuse, what: str) -> NoReturn:
+    """Stop the job, because the handler needs *what*."""
+    if _probing.get():
+        raise NotKept(what)
+    refuse(
+        f"{what} could not be kept for later runs: "
+        "catch the error inside the step's function, and return what the handler needs"
+    )
+
+
+@dataclass(slots=True)
+class Kept:
+    """What is known of an object. None means unknown.
+
+    Attributes:
+        names: All attributes that it had besides those of its class.
+        calls: The name of a method, its arguments, and what it returned or raised.
+        headers: Lower-case names with their values, if it is the headers of a response.
+        shown: Its `repr`. False if the message of the error quotes it, but it was too long: no other may be shown.
+    """
+
+    name: str
+    kind: type | None = None
+    attributes: dict[str, Any] = field(default_factory=dict)
+    names: list[str] | None = None
+    calls: list[tuple[str, tuple[Any, ...], Any]] = field(default_factory=list)
+    headers: dict[str, Any] | None = None
+    text: str | None = None
+    shown: str | Literal[False] | None = None
+    truth: bool | None = None
+
+
+class StandIn:
+    """Offers what was kept of an object. `isinstance` takes it for the original."""
+
+    __slots__ = ("_kept", "_refuse")
+    _kept: Kept
+    _refuse: Refuse
+
+    def __getattribute__(self, name: str) -> Any:
+        kept = kept_of(self)
+        if name in kept.attributes:
+            return kept.attributes[name]
+        if name == "__class__" and kept.kind is not None:
+            return kept.kind
+        if name == "get" and kept.headers is not None:
+            return lambda key, default=None: self[key] if key in self else default  # noqa: SIM401  # this is `get`
+        if any(name == method for method, _, _ in kept.calls):
+            return lambda *args, **options: _call(self, name, args, options)
+        if kept.kind is not None and kept.names is not None and name not in kept.names:
+            of_class = (vars(base) for base in kept.kind.__mro__)
+            if not any(name in names or "__getattr__" in names for names in of_class):
+                raise AttributeError(f"{kept.name!r} object has no attribute {name!r}")
+        _stop(self, f"the attribute {name!r}")
+
+    def __repr__(self) -> str:
+        kept = kept_of(self)
+        return _stop(self, "the text") if kept.shown is False else kept.shown or f"<{kept.name}, not kept>"
+
+    def __str__(self) -> str:
+        text = kept_of(self).text
+        return _stop(self, "the text") if text is None else text
+
+    def __format__(self, spec: str) -> str:
+        return _stop(self, "the text") if spec else str(self)
+
+    def __bool__(self) -> bool:
+        truth = kept_of(self).truth
+        return _stop(self, "the content") if truth is None else truth
+
+    def __contains__(self, key: Any) -> bool:
+        headers = kept_of(self).headers
+        return _stop(self, "the content") if headers is None or not isinstance(key, str) else key.lower() in headers
+
+    def __getitem__(self, key: Any) -> Any:
+        if key in self:
+            return (kept_of(self).headers or {})[key.lower()]
+        if kept_of(self).name == "HTTPMessage":  # urllib's headers raise nothing
+            return None
+        raise KeyError(key)
+
+
+def _refused(self: StandIn, *args: Any, **options: Any) -> NoReturn:
+    _stop(self, "the content")
+
+
+# Python looks these up on the class, past __getattribute__.
+_OPERATORS: Final = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor"
+_PROTOCOLS: Final = (
+    "eq ne lt le gt ge hash len iter next reversed call setitem delitem setattr delattr int float complex index round "
+    "trunc floor ceil neg pos abs invert bytes fspath enter exit aenter aexit aiter anext await"
+)
+for _name in (*_PROTOCOLS.split(), *(side + name for name in _OPERATORS.split() for side in ("", "r"))):
+    setattr(StandIn, f"__{_name}__", _refused)
+
+
+def stand_in(kept: Kept, refuse: Refuse) -> StandIn:
+    """Return the stand-in for the object of which *kept* is known."""
+    made = object.__new__(_named(kept.name))
+    object.__setattr__(made, "_kept", kept)
+    object.__setattr__(made, "_refuse", refuse)
+    return made
+
+
+def kept_of(value: StandIn) -> Kept:
+    """Return what *value* knows."""
+    kept: Kept = object.__getattribute__(value, "_kept")
+    return kept
+
+
+@lru_cache(maxsize=256)
+def _named(name: str) -> type[StandIn]:
+    """Messages often quote `type(value).__name__`."""
+    return type(name, (StandIn,), {"__slots__": ()})
+
+
+def _call(value: StandIn, name: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+    for method, given, result in kept_of(value).calls:
+        if method == name and given == args and not options:
+            if issubclass(type(result), BaseException):
+                raise result
+            return _fresh(result)
+    _stop(value, f"this call of {name}()")
+
+
+def _fresh(result: Any) -> Any:
+    """Each call of `json()` gives lists and dicts of its own, which the handler may change."""
+    if type(result) is dict:
+        return {key: _fresh(item) for key, item in result.items()}
+    return [_fresh(item) for item in result] if type(result) is list else result
+
+
+def _stop(value: StandIn, what: str) -> NoReturn:
+    not_kept(object.__getattribute__(value, "_refuse"), f"{what} of the {kept_of(value).name} in the step's error")

@@ -1,0 +1,106 @@
+"""Finds classes by the names that a stored error has for them, and reads and sets the state of their instances.
+
+Always true: nothing is imported, and no `__init__`, `__setattr__` or `__getattr__` of a module is called.
+
+Elsewhere: classes of errors that are not found (stored_errors.py).
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from types import BuiltinFunctionType, MemberDescriptorType
+from typing import Any, Final
+
+MADE_UP: Final = "_supervisor_stand_in"
+"""In the namespace of each class that only stands in for another of the same name."""
+
+_NO_STATE: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
+
+
+def full_name(kind: type) -> str:
+    """Return ``module:qualified.name``."""
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def find_class(name: str, root: type = object, bases: Sequence[str] | None = None) -> type | None:
+    """Return the loaded subclass of *root* with this full name.
+
+    Of several, one with these *bases* is taken: pydantic-ai gives subclasses the name of their base.
+    """
+    other = None
+    for found in _candidates(name, root):
+        if issubclass(type(found), type) and issubclass(found, root) and MADE_UP not in vars(found):
+            if bases is None or list(map(full_name, found.__bases__)) == bases:
+                return found  # type: ignore[no-any-return]
+            other = other or found
+    return other
+
+
+def _candidates(name: str, root: type) -> Iterator[Any]:
+    """Yield what may be the class, the likeliest first."""
+    module, _, path = name.partition(":")
+    if "<locals>" in path:
+        # Runs of one handler side by side each define the class. The caller's own is the one that it catches.
+        frame = inspect.currentframe()
+        while frame := frame and frame.f_back:
+            if frame.f_globals.get("__name__") == module:
+                local = list(frame.f_locals.values())
+                yield from (one for one in local if issubclass(type(one), type) and full_name(one) == name)
+    elif (found := sys.modules.get(module)) is not None:
+        # Django makes this class when it is first asked for, which may be in the `except` that is to take the error.
+        lazy = path.endswith(".RelatedObjectDoesNotExist")
+        for depth, part in enumerate(path.split(".")):
+            found = getattr(found, part, None) if lazy and depth else inspect.getattr_static(found, part, None)
+        yield found
+    yield from (kind for kind in newest_first(root) if kind.__qualname__ == path and kind.__module__ == module)
+
+
+def newest_first(root: type) -> Iterator[type]:
+    """Yield the living subclasses of *root*. Of those with the same base, the one defined last comes first."""
+    waiting, seen = [root], set()
+    while waiting:
+        kind = waiting.pop()
+        if id(kind) not in seen:
+            seen.add(id(kind))
+            waiting += type.__subclasses__(kind)
+            if MADE_UP not in vars(kind):
+                yield kind
+
+
+def blank(kind: Any, *args: Any) -> Any:
+    """Return an instance of *kind* without running its Python code, whose arguments are unknown."""
+    for base in kind.__mro__:
+        if isinstance(new := vars(base).get("__new__"), BuiltinFunctionType):
+            with suppress(TypeError):  # of several native bases, only the one with the largest layout can make it
+                return new(kind, *args)
+    raise TypeError(f"{kind.__name__} cannot be made without its arguments")
+
+
+def state_of(value: object) -> dict[str, Any]:
+    """Return what *value* has in its `__dict__`, its slots and native fields such as `errno`. No property is run."""
+    state = {}
+    for base in reversed(type(value).__mro__):
+        for name, member in vars(base).items():
+            if type(member) is MemberDescriptorType and name not in _NO_STATE:
+                with suppress(AttributeError):  # an empty slot
+                    # A native field that was never set reads as None, but setting it to None changes the message.
+                    if (found := member.__get__(value)) is not None or "__slots__" in vars(base):
+                        state[name] = found
+    with suppress(AttributeError):
+        state |= {name: item for name, item in object.__getattribute__(value, "__dict__").items() if type(name) is str}
+    return state
+
+
+def set_state(value: object, state: dict[str, Any]) -> None:
+    """Give *value* what `state_of` has read, also if it is frozen."""
+    for name, item in state.items():
+        members = (vars(base).get(name) for base in type(value).__mro__)
+        member = next((one for one in members if type(one) is MemberDescriptorType), None)
+        if member is not None:
+            member.__set__(value, item)
+        # A class attribute of a subclass hides the member, and attributes are then read from the __dict__.
+        if member is None or inspect.getattr_static(type(value), name) is not member:
+            object.__getattribute__(value, "__dict__")[name] = item
