@@ -22,6 +22,8 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from supervisor.runtime.causes import kept_in, with_causes
+
 S = TypeVar("S")
 T = TypeVar("T")
 Row: TypeAlias = Sequence[Any]
@@ -145,16 +147,11 @@ def refusal(error: BaseException) -> str:
 def _refusal(error: BaseException) -> tuple[str | None, BaseException]:
     """The SQLSTATE and the driver's own error. Libraries wrap that error, some of them more than once."""
     found: tuple[str | None, BaseException] = (None, error)
-    cause: BaseException | None = error
-    for _ in range(_MAX_CAUSES):
-        if cause is None:
-            break
+    for cause in with_causes(error, kept_in("orig"), depth=_MAX_CAUSES):
         for name in ("sqlstate", "pgcode"):
             code = getattr(cause, name, None)
             if isinstance(code, str):
                 found = (code, cause)
-        wrapped = getattr(cause, "orig", None)
-        cause = wrapped if isinstance(wrapped, BaseException) else cause.__cause__
     return found
 
 

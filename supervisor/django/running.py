@@ -10,7 +10,6 @@ Elsewhere: finding the tasks (discovery.py); reading the result (results.py).
 
 from __future__ import annotations
 
-from asyncio import CancelledError
 from collections.abc import Callable
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
@@ -25,9 +24,8 @@ from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultS
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
-from supervisor.model.steps import Waiting
 
 if TYPE_CHECKING:
     PlainContext = interface.TaskContext[..., Any]
@@ -103,14 +101,12 @@ def _plain(job: Job, value: Any) -> Any:
 
 def _decides(job: Job, error: BaseException) -> bool:
     """Whether the task has failed with *error*, and no further attempt follows."""
-    if isinstance(error, CancelledError | Waiting):
+    if not errors_in(error):
         return False
-    outcome = Outcome.from_exception(error)
-    if outcome.reason == "error":
-        handler = registry()[job.kind]
-        outcome = judged(outcome, error, handler.retry_on, job.attempt)
-        if outcome.event == "failed" and handler.needs.lacked("{}", error):
-            return False
+    handler = registry()[job.kind]
+    outcome = judged(Outcome.from_exception(error), error, handler.retry_on, job.attempt)
+    if (outcome.event, outcome.reason) == ("failed", "error") and handler.needs.lacked("{}", error):
+        return False
     return outcome.event == "dead" or (outcome.event == "failed" and job.attempt >= job.max_attempts)
 
 

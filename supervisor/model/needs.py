@@ -24,6 +24,7 @@ from supervisor.errors import InvalidJob
 from supervisor.model.outcome import MAX_NEED_BYTES, need_name
 from supervisor.model.payload import check_name
 from supervisor.runtime import encryption
+from supervisor.runtime.causes import kept_in, with_causes
 
 _MOST: Final = 10
 _CAUSES: Final = 5
@@ -110,16 +111,13 @@ def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str
 
 def says_away(error: BaseException | None) -> bool:
     """Whether *error* says that something outside cannot be reached, or cannot serve now."""
-    for _ in range(_CAUSES):
-        if error is None:
-            return False
-        if isinstance(error, BaseExceptionGroup):
-            return any(map(says_away, error.exceptions))
-        if _is_about_connection(error) or _status(error) == 429 or 500 <= _status(error) < 600:
-            return True
-        reason = getattr(error, "reason", None)  # urllib keeps the cause there
-        error = reason if isinstance(reason, BaseException) else error.__cause__
-    return False
+    if error is None:
+        return False
+    causes = with_causes(error, kept_in("reason"), depth=_CAUSES, members=True)  # urllib keeps the cause in `reason`
+    try:
+        return any(_is_about_connection(one) or _status(one) == 429 or 500 <= _status(one) < 600 for one in causes)
+    except Exception:  # a property of the error has raised; the run then fails with that error like any other
+        return False
 
 
 def _is_about_connection(error: BaseException) -> bool:

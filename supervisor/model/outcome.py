@@ -16,6 +16,10 @@
     a signal or gathered jobs failed            -> dead, reason "signal", "jobs"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
+An exception group ends the run as the first of its errors in this order would: InDoubt, InvalidStep, Cancel, other
+errors that make the job dead, errors that leave it to other workers, Unavailable, Retry, anything else, Snooze. Of
+several of one class, the longest wait counts. Tasks that were cancelled or wait do not count.
+
 "Anything else" includes SystemExit, KeyboardInterrupt and CancelledError: these end the job and never the worker. If
 the worker itself cancels a handler (timeout, drain, lost lease), it makes an Outcome that says so.
 
@@ -29,7 +33,8 @@ from __future__ import annotations
 
 import math
 import traceback
-from dataclasses import dataclass
+from asyncio import CancelledError
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from types import TracebackType
 from typing import Final
@@ -45,6 +50,8 @@ from supervisor.errors import (
     UnknownKind,
 )
 from supervisor.model.backoff import Backoff, BackoffFunction
+from supervisor.model.steps import Waiting
+from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 
 #: The most bytes of an error text that are kept, UTF-8.
@@ -60,6 +67,8 @@ _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
 _MAX_FRAMES: Final = 20
 _MAX_CAUSES: Final = 3
+_MAX_MEMBERS: Final = 3
+_MAX_MEMBER_CHARS: Final = 200
 
 
 def _seconds(after: timedelta | float) -> float:
@@ -139,10 +148,40 @@ class InDoubt(Exception):
     """
 
 
+_DEAD: Final = (SignalTimeout, JobsFailed, InvalidResult, PayloadInvalid)
+_FOR_OTHER_WORKERS: Final = (UnknownArguments, CannotDecrypt, UnknownKind)
+_PRECEDENCE: Final = (InDoubt, InvalidStep, Cancel, *_DEAD, *_FOR_OTHER_WORKERS, Unavailable, Retry)
+
+
+def decisive(error: BaseException) -> BaseException:
+    """The member of the group *error* that decides what becomes of the job; *error* itself if there is none."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    members = errors_in(error)
+    for kind in _PRECEDENCE:
+        if found := [one for one in members if isinstance(one, kind)]:
+            return max(found, key=_asked_s)
+    if members and all(isinstance(one, Snooze) for one in members):
+        return max(members, key=_asked_s)
+    return error
+
+
+def errors_in(error: BaseException) -> list[BaseException]:
+    """*error*, or the members of this group, without those that only say that a task was cancelled or waits."""
+    return [one for one in leaves(error) if not isinstance(one, CancelledError | Waiting)]
+
+
+def _asked_s(error: BaseException) -> float:
+    """The wait that *error* asks for."""
+    if isinstance(error, Unavailable):
+        return error.retry_after or 0.0
+    return (error.after or 0.0) if isinstance(error, Retry | Snooze) else 0.0
+
+
 def is_failure(error: BaseException | None) -> bool:
     """Whether *error* is a failure of a step's code, and not an exception that decides what becomes of the job."""
     decides = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
-    return isinstance(error, Exception) and not isinstance(error, decides)
+    return isinstance(error, Exception) and not isinstance(decisive(error), decides)
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +240,10 @@ class Outcome:
     def from_exception(cls, exc: BaseException) -> Outcome:
         """Return what *exc* means for the job. The handler raised it, or the preparation of its call."""
         try:
+            if (member := decisive(exc)) is not exc:
+                outcome = cls.from_exception(member)
+                others = _members("beside", [one for one in errors_in(exc) if one is not member])
+                return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
                 return cls("failed", _headline(exc), delay, "retry")
@@ -247,14 +290,10 @@ def _error_text(exc: BaseException) -> str:
     if kind.__module__ != "builtins":  # several libraries may have a class of this name
         parts.append(f"  class: {kind.__module__}.{kind.__qualname__}")
     try:
-        cause, seen = exc, {id(exc)}
-        while len(seen) <= _MAX_CAUSES:
-            following = cause.__cause__ or (None if cause.__suppress_context__ else cause.__context__)
-            if following is None or id(following) in seen:
-                break
-            parts.append(f"  caused by {_headline(following)}")
-            seen.add(id(following))
-            cause = following
+        _, *causes = with_causes(exc, shown_before, depth=1 + _MAX_CAUSES)
+        parts += [f"  caused by {_headline(cause)}" for cause in causes]
+        if isinstance(exc, BaseExceptionGroup):
+            parts += _members("contains", errors_in(exc))
         frames = _frames(exc.__traceback__)
         if frames:
             parts.append("Traceback (most recent call last):")
@@ -262,6 +301,13 @@ def _error_text(exc: BaseException) -> str:
     except BaseException:
         parts.append("  (traceback could not be read)")
     return _fit("\n".join(parts))
+
+
+def _members(word: str, errors: list[BaseException]) -> list[str]:
+    """Return a line for each of the first *errors* of a group."""
+    lines = [f"  {word} {_headline(one)[:_MAX_MEMBER_CHARS]}" for one in errors[:_MAX_MEMBERS]]
+    more = len(errors) - len(lines)
+    return [*lines, f"  and {more} more"] if more else lines
 
 
 def _frames(trace: TracebackType | None) -> str:

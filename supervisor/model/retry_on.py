@@ -4,6 +4,7 @@
 
 An entry for a class counts for its subclasses too, and the most specific entry decides. The errors of an exception
 group are judged one by one: if one of them is final, another attempt cannot help; otherwise the longest wait counts.
+A final one also overrules a Retry or an Unavailable beside it.
 
 Always true: the keys are exception classes that have no fixed outcome.
 
@@ -19,6 +20,7 @@ from typing import TypeAlias
 
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
+from supervisor.runtime.causes import leaves
 
 RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
 
@@ -42,23 +44,27 @@ def check_retry_on(given: object) -> RetryOn:
 
 
 def judged(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
-    """Return *outcome*, a failure by *error*, as *rules* change it."""
+    """Return *outcome*, the end of a run by *error*, as *rules* change it. Errors with a fixed outcome keep it."""
+    if outcome.event not in ("failed", "unavailable"):
+        return outcome
     waits = list(_waits(error, rules))
     if not waits:
         return outcome
     if None in waits:
-        return replace(outcome, event="dead", delay=None, reason="no_retry")
+        return replace(outcome, event="dead", delay=None, reason="no_retry", need=None)
     return replace(outcome, backoff=max(waits, key=lambda wait: _length(wait, attempt)))
 
 
 def _waits(error: BaseException, rules: RetryOn) -> Iterator[Backoff | BackoffFunction | None]:
     """Yield the entry of *error*. For a group that has no entry as a group, yield those of its errors."""
-    found = next((kind for kind in type(error).__mro__ if kind in rules), None)
-    if isinstance(error, BaseExceptionGroup) and (found is None or not issubclass(found, BaseExceptionGroup)):
-        for one in error.exceptions:
-            yield from _waits(one, rules)
-    elif found is not None:
-        yield rules[found]
+    left = [error]
+    while left:
+        one = left.pop()
+        found = next((kind for kind in type(one).__mro__ if kind in rules), None)
+        if isinstance(one, BaseExceptionGroup) and (found is None or not issubclass(found, BaseExceptionGroup)):
+            left += one.exceptions
+        elif found is not None and not all(isinstance(leaf, _DECIDE_THEMSELVES) for leaf in leaves(one)):
+            yield rules[found]
 
 
 def _length(wait: Backoff | BackoffFunction | None, attempt: int) -> float:

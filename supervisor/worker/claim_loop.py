@@ -124,7 +124,7 @@ class ClaimLoop:
 
     def returned(self, run: Run) -> None:
         """Store the outcome of *run*, unless the run is already settled or has lost its lease."""
-        if self._needs.known:
+        if self._needs.known or (run.outcome is not None and run.outcome.need):
             self._needs.ended(run)
         self._results.add(run)
         if not self._collecting or self._collect_for() <= 0:

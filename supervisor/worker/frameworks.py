@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import LogThrottle, get_logger
 
 #: For how long connections stay open after the last run, so that busy workers need not open one for each job.
@@ -36,10 +37,9 @@ class AsyncConnections:
 
     def note_error(self, error: BaseException) -> None:
         """Note that a handler has raised *error*: after a database error, connections may be broken."""
-        cause: BaseException | None = error
-        while cause is not None and not self.maybe_broken:
-            self.maybe_broken = type(cause).__module__.startswith("django.db")
-            cause = cause.__cause__
+        self.maybe_broken = self.maybe_broken or any(
+            type(one).__module__.startswith("django.db") for one in with_causes(error, members=True)
+        )
 
     async def close_broken(self) -> None:
         """Close the broken connections, in the thread that uses them."""

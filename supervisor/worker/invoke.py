@@ -244,6 +244,4 @@ def _lacking(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Return *outcome* as the `retry_on` of the handler changes it. Errors that decide themselves stay as they are."""
     rules = run.handler.retry_on if run.handler is not None else None
-    if not rules or outcome.reason not in ("error", "timeout"):
-        return outcome
-    return judged(outcome, error, rules, run.job.attempt)
+    return judged(outcome, error, rules, run.job.attempt) if rules else outcome

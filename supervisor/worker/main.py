@@ -594,7 +594,7 @@ class Worker:
             self._claim_loop.tick()
             self._progress.tick()
             self._logs.tick()
-            self._needs.tick()
+            self._needs.tick(self._executor.running.values())
             for state, count in pools.stats().items():
                 numbers.pool_connections.labels(state).set(count)
             await asyncio.sleep(_TICK_S)

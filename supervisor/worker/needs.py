@@ -1,7 +1,9 @@
 """What this worker knows of the things that jobs need: which are away, and which work.
 
     parent --learn--> a job that needs a closed one is held: it goes back without a run   (executor.py)
-    a run that needs a watched one succeeds --ended--> latest start for each need --tick--> one statement
+    a run lacks one                         --ended--> the site at which it did  --.
+    a run that needs a watched one succeeds --ended--> its latest start          --+--tick--> one statement
+    one of its steps succeeds               --tick---> the same, for its site    --'
 
 Always true: while nothing is known to be away, this costs one look at an empty dict for each job. The database decides
 what follows; a worker that has not heard of it yet runs the job, and that costs no attempt.
@@ -17,12 +19,14 @@ from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import needs as needs_sql
+from supervisor.db.queries.needs import Evidence
 from supervisor.db.queries.worker import ClaimedJob
 from supervisor.db.schema.constants import NEED_HEADER
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.handler import Handler
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
+from supervisor.worker.step_calls import BETWEEN_STEPS
 
 _AGAIN_S: Final = 1.0
 _WATCHED_S: Final = 0.5
@@ -38,7 +42,7 @@ class KnownNeeds:
         self._schema = schema
         self.known: Mapping[str, int | None] = {}
         """Each need that jobs have lacked lately, with the time when it was closed; None if jobs may run."""
-        self._works: dict[str, float] = {}
+        self._seen: dict[Evidence, float] = {}
         self._sending: asyncio.Task[None] | None = None
         self._not_before = 0.0
         self._repeats = LogThrottle()
@@ -57,18 +61,51 @@ class KnownNeeds:
         return None
 
     def ended(self, run: Run) -> None:
-        """Note the end of *run*. A success shows that its needs work."""
-        if run.outcome is None or run.outcome.event != "done" or run.handler is None:
+        """Note what the end of *run* shows about its needs."""
+        outcome, calls, kind = run.outcome, run.calls, run.job.kind
+        if outcome is None or run.handler is None:
             return
-        for name in (*run.handler.needs.of(run.job.payload), *_admitted(run.job)):
-            if name in self.known:
-                self._works[name] = max(run.started, self._works.get(name, 0.0))
+        if outcome.event == "unavailable" and outcome.need is not None:
+            site = BETWEEN_STEPS if calls is None else calls.lacked_at(run.deadline)
+            self._note(Evidence(outcome.need, "lacked", kind, site), run.started)
+            self._not_before = 0.0  # until this is known, successes at the site do not count
+        self._note_steps(run)
+        if outcome.event not in ("done", "waiting"):
+            return
+        for name in self._known_of(run):
+            if calls is None:
+                self._note(Evidence(name, "run"), run.started)
+            elif outcome.event == "waiting":
+                if NEED_HEADER in run.job.headers:
+                    self._note(Evidence(name, "waits", kind, BETWEEN_STEPS, run.job.id), run.started)
+            else:
+                self._note(Evidence(name, "site", kind, BETWEEN_STEPS), run.started)
+                if not calls.replayed:
+                    self._note(Evidence(name, "all steps", kind), run.started)
 
-    def tick(self) -> None:
-        """Report the needs that work. Call it a few times a second."""
-        if self._works and self._sending is None and time.monotonic() >= self._not_before:
+    def tick(self, running: Iterable[Run]) -> None:
+        """Report what is known of needs, also from the steps of the runs that go on. Call it a few times a second."""
+        if self.known:
+            for run in running:
+                self._note_steps(run)
+        if self._seen and self._sending is None and time.monotonic() >= self._not_before:
             self._sending = asyncio.get_running_loop().create_task(self._send())
             self._sending.add_done_callback(self._sent)
+
+    def _note_steps(self, run: Run) -> None:
+        if run.calls is None or not (worked := list(run.calls.take_worked())):
+            return
+        for name in self._known_of(run):
+            for site, began in worked:
+                self._note(Evidence(name, "site", run.job.kind, site), began)
+
+    def _known_of(self, run: Run) -> list[str]:
+        """The needs of *run* that jobs have lacked lately."""
+        declared = () if run.handler is None else run.handler.needs.of(run.job.payload)
+        return [name for name in (*declared, *_admitted(run.job)) if name in self.known]
+
+    def _note(self, evidence: Evidence, began: float) -> None:
+        self._seen[evidence] = max(began, self._seen.get(evidence, 0.0))
 
     def _sent(self, task: asyncio.Task[None]) -> None:
         self._sending = None
@@ -76,22 +113,23 @@ class KnownNeeds:
             log.error("needs.failed", error=repr(error), exc_info=error)
 
     async def _send(self) -> None:
-        works, self._works = self._works, {}
-        if all(self.known.get(name) is None for name in works):
+        seen, self._seen = self._seen, {}
+        if all(self.known.get(one.need) is None for one in seen):
             self._not_before = time.monotonic() + _WATCHED_S
         try:
-            noted: Iterable[str] = await self._link.call(
-                lambda conn: needs_sql.works(
-                    conn, self._schema, {name: time.monotonic() - began for name, began in works.items()}
+            again = await self._link.call(
+                lambda conn: needs_sql.report(
+                    conn, self._schema, {one: time.monotonic() - began for one, began in seen.items()}
                 )
             )
         except (DatabaseUnavailable, DatabaseError) as error:
             reason = error.reason if isinstance(error, DatabaseUnavailable) else first_line(error)
             self._repeats.tell(log.warning, "needs.delayed", reason=reason)
             self._not_before = time.monotonic() + _AGAIN_S
-            noted = ()
-        for name in works.keys() - set(noted):
-            self._works[name] = max(works[name], self._works.get(name, 0.0))
+            again = {one.need for one in seen}
+        for one, began in seen.items():
+            if one.need in again:
+                self._note(one, began)
 
 
 def _admitted(job: ClaimedJob) -> dict[str, int]:

@@ -30,6 +30,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
+from supervisor.worker.step_calls import StepCalls
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
@@ -39,6 +40,7 @@ class Run:
     """A claimed job, from the answer to the claim until its result is stored."""
 
     __slots__ = (
+        "calls",
         "conn",
         "context",
         "deadline",
@@ -91,6 +93,12 @@ class Run:
         """How much of its key's rate limit it has used, if its handler has reported that."""
         self.leaves: Outcome | None = None
         """How the run ends, whatever its handler does, because the job has begun to wait in a step."""
+        self.calls: StepCalls | None = None
+        """Which of its steps have really run; None while its handler has asked for no step.
+
+        Whatever runs steps sets it at the first one, sets its `replayed` if the job has stored steps, and notes each
+        call of a step's function, of its `find` and of a transaction's block.
+        """
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, cancel or lease; None if it was not."""
         self.lost = False

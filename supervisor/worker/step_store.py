@@ -174,6 +174,8 @@ class StepStore:
                     raise
                 self._delayed(error)
                 if run.stop_reason is not None:
+                    if isinstance(error, DatabaseUnavailable):
+                        raise
                     raise _unavailable(error) from error
                 await asyncio.sleep(_AGAIN_S)
 

@@ -90,6 +90,7 @@ class WorkerStepTransaction(HandlerTransaction):
         finally:
             self._span.__exit__(None, error, None)
             self._steps.exit(self._name)
+            self._steps.calls.ended(self._name, None, self._began, error)
             if is_failure(error):
                 self._transactions.step_ended(self._run, "transaction", "failed")
 

@@ -49,6 +49,7 @@ from supervisor.model.steps import (
 )
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import children
+from supervisor.worker.step_calls import StepCalls
 from supervisor.worker.step_transaction import WorkerStepTransaction
 
 if TYPE_CHECKING:
@@ -124,6 +125,7 @@ class WorkerSteps:
         traces: Traces,
     ) -> None:
         self._run = run
+        self.calls = run.calls = StepCalls()
         self._store = store
         self._transactions = transactions
         self._handlers = handlers
@@ -214,14 +216,16 @@ class WorkerSteps:
                 began = time.monotonic()
                 try:
                     if find is not None and in_doubt:
-                        found = yield _Call("find", name, number, find, args)
+                        with self.calls.of(name, function):
+                            found = yield _Call("find", name, number, find, args)
                         if found is not None:
                             value = found.value if isinstance(found, Found) else found
                             break
                     elif find is not None:
                         yield self._stored(step)  # from now on, a run that ends here leaves the step in doubt
                     in_doubt = True
-                    value = yield _Call("step", name, number, function, args)
+                    with self.calls.of(name, function):
+                        value = yield _Call("step", name, number, function, args)
                     break
                 except Exception as error:
                     if not is_failure(error):
@@ -323,6 +327,7 @@ class WorkerSteps:
         async with self._loading:
             if self._known is None:
                 found = await self._store.load(self._run)
+                self.calls.replayed = bool(found)
                 self._last_place = max([self._last_place, *(step.place for step in found)])
                 self._known = {(step.name, step.number): step for step in found}
 

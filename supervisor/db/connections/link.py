@@ -315,7 +315,9 @@ class Link:
             await self._drop()
             raise DatabaseUnavailable(f"no answer within {patience_s:g} s", unsure=True) from error
         except psycopg.Error as error:
-            raise await self._judge(conn, error) from error
+            if (meant := await self._judge(conn, error)) is None:
+                raise
+            raise meant from error
         except BaseException:
             # The work was cancelled or failed half-way, so the state of the connection is unknown.
             await self._drop()
@@ -323,7 +325,8 @@ class Link:
         self.down_since = None
         return result
 
-    async def _judge(self, conn: AsyncConnection, error: psycopg.Error) -> Exception:
+    async def _judge(self, conn: AsyncConnection, error: psycopg.Error) -> Exception | None:
+        """The error to raise for *error*; None if the server has only refused the statement."""
         if error.sqlstate == "QS001":
             return SessionClosed(first_line(error))
         if error.sqlstate in _WRONG_SERVER or conn.closed or conn.broken or error.sqlstate is None:
@@ -331,7 +334,7 @@ class Link:
             return DatabaseUnavailable(first_line(error), unsure=error.sqlstate != "25006")
         if conn.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             await self._drop()
-        return error
+        return None
 
     async def _drop(self) -> None:
         conn, self._conn = self._conn, None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.fetch import rows_sync, value
@@ -58,10 +58,21 @@ class Need(NamedTuple):
         return f"{self.name} {'works again' if self.state == 'opening' else how} for {length(self.age_s)}, and {waits}."
 
 
-async def works(conn: AsyncConnection, schema: str, ages_s: Mapping[str, float]) -> list[str]:
-    """Report the needs that work, each with the age of the latest successful run. Return those that were noted."""
-    names = array(ages_s)
-    return list(await value(conn, schema, "need_works", names=names, ages_s=numbers(ages_s.values())))
+class Evidence(NamedTuple):
+    """What a run has shown about a need. `need_seen` in 049_needs.sql explains the fields."""
+
+    need: str
+    what: Literal["lacked", "run", "all steps", "site", "waits"]
+    kind: str = ""
+    site: str = ""
+    job: int | None = None
+
+
+async def report(conn: AsyncConnection, schema: str, ages_s: Mapping[Evidence, float]) -> set[str]:
+    """Report evidence, each with the age of its latest call. Return the needs for which this must be repeated."""
+    names, whats, kinds, sites, jobs = zip(*ages_s, strict=True)
+    texts = {"names": array(names), "whats": array(whats), "kinds": array(kinds), "sites": array(sites)}
+    return set(await value(conn, schema, "need_seen", **texts, jobs=numbers(jobs), ages_s=numbers(ages_s.values())))
 
 
 def of_job(conn: Connection, schema: str, job_id: int) -> str | None:

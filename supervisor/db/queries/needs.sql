@@ -1,5 +1,6 @@
--- need_works: report that runs with these needs have succeeded. See functions/049_needs.sql.
-select {schema}.need_works(%(names)s::text[], %(ages_s)s::float8[])
+-- need_seen: report what runs have shown about needs. See functions/049_needs.sql.
+select {schema}.need_seen(%(names)s::text[], %(whats)s::text[], %(kinds)s::text[], %(sites)s::text[], %(jobs)s::bigint[],
+                          %(ages_s)s::float8[])
 
 
 -- needs: list what jobs lack or have lacked lately. See functions/049_needs.sql. Points in time are returned as texts.

@@ -1,7 +1,7 @@
 -- Needs: what jobs need outside of the database, such as a payment provider. While it is away, they wait without a charge.
 --
 --   a run lacks it --settle--> the job waits, with a note --pass_notes--> pass_need decides:
---       watched   some jobs have failed. Others run, and their successes are reported (need_works)
+--       watched   some jobs have failed. Others run, and their successes are reported (need_seen)
 --       closed    several have failed, and none has succeeded since. Workers hold all other jobs that need it. One job
 --                 is admitted every few seconds, to probe
 --       opening   a job has succeeded. Growing groups of jobs are admitted, until none waits
@@ -10,6 +10,8 @@
 --                  While a need has a row, there is a note for it that causes the next check, at noted_at or before.
 --                  Failures and successes are ordered by when their runs began, by the database's clock. So a run that
 --                  began before an outage and succeeded says nothing about it.
+-- Evidence         A run of a job with steps may succeed without a call of the provider, because an earlier run has made it.
+--                  So it counts only if it succeeds where jobs have lacked the need (need_site).
 -- A job's own fault   If a job lacks what works for others, that is a failure like any other (lacks_alone).
 
 -- lacks_alone: whether a job lacks a need again although other jobs have succeeded since its last try. Then its
@@ -220,8 +222,15 @@ begin
                         when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_sure / 2
                         else v_now + interval '5 seconds' end;
     elsif v_most > 0 then
+        -- A job that was only held may have no call left to make. So every second probe is one that has lacked the need.
         v_ids := array(
-            select w.job_id from {schema}.need_job w where w.need = p_name and w.waits order by w.tries, w.since limit v_most);
+            select w.job_id from {schema}.need_job w
+             where v_need.state = 'closed' and v_need.stage % 2 = 1 and w.need = p_name and w.waits and w.tries > 0
+             order by w.tries, w.since limit 1);
+        if v_ids = '{}' then
+            v_ids := array(
+                select w.job_id from {schema}.need_job w where w.need = p_name and w.waits order by w.tries, w.since limit v_most);
+        end if;
         if v_ids <> '{}' then
             v_need.stage := v_need.stage + 1;
             v_need.stage_at := v_now;
@@ -269,7 +278,7 @@ language sql as $fn$
      where n.stage_at > clock_timestamp() or n.noted_at < clock_timestamp() - interval '10 seconds'
 $fn$;
 
--- need_works: runs that needed something have succeeded. Workers report this while the need has a row.
+-- need_works: calls that needed something have succeeded. Called by need_seen, and by workers of release 0.2.0.
 --
 -- Params   arrays of one length: names, and how many seconds ago the latest such run of each has begun.
 -- Returns  the names that were noted, or have no row any more. The others are locked: the caller repeats them.
@@ -298,6 +307,69 @@ begin
     end if;
     return v_noted || array(select x from unnest(p_names) as x where not exists (select from {schema}.need n where n.name = x));
 end
+$fn$;
+
+-- need_seen: take what runs have shown about needs. Workers report lacks always, and successes while the need has a row.
+--
+-- Params   arrays of one length: names, whats, kinds (of jobs), sites, jobs, and how many seconds ago the call began.
+--          what       says                                  the need works if
+--          lacked     a run has lacked it at the site       -
+--          run        a run without steps is done           always
+--          all steps  a run has made all steps of its job   no job of the kind has lacked it in a step
+--          site       a call at the site has succeeded      a job of the kind has lacked it there
+--          waits      the job has reached a wait            it has lacked it, and its kind has done so between steps
+--          Any success opens a closed need if no job is left that could show more. That charges no job.
+-- Returns  the names that are locked: the caller repeats their reports.
+-- Locks    rows of need_site, in their order; then as need_works.
+create or replace function {schema}.need_seen(
+    p_names text[], p_whats text[], p_kinds text[], p_sites text[], p_jobs bigint[], p_ages_s float8[]
+) returns text[]
+language plpgsql as $fn$
+declare
+    v_blind text[];
+    v_names text[];
+    v_ages  float8[];
+    v_noted text[];
+begin
+    insert into {schema}.need_site (need, kind, site)
+    select distinct e.need, e.kind, e.site from unnest(p_names, p_whats, p_kinds, p_sites) as e (need, what, kind, site)
+     where e.what = 'lacked' order by 1, 2, 3
+        on conflict (need, kind, site) do update set at = excluded.at;
+    v_blind := array(
+        select n.name from {schema}.need n
+         where n.name = any (p_names) and n.state <> 'watched'
+           and (not exists (select from {schema}.need_site s where s.need = n.name)
+                or not exists (select from {schema}.need_job w where w.need = n.name and w.waits and w.tries > 0)
+                   and not exists (select from {schema}.need_job w join {schema}.job j on j.id = w.job_id
+                                    where w.need = n.name and not w.waits and w.tries > 0 and j.lease is not null)));
+    select array_agg(x.need), array_agg(x.age_s) into v_names, v_ages
+      from (select e.need, min(e.age_s) as age_s
+              from unnest(p_names, p_whats, p_kinds, p_sites, p_jobs, p_ages_s) as e (need, what, kind, site, job, age_s)
+             where case when e.what = 'lacked' then false
+                        when e.what = 'run' or e.need = any (v_blind) then true
+                        when e.what = 'all steps' then not exists (
+                             select from {schema}.need_site s where s.need = e.need and s.kind = e.kind and s.site <> '')
+                        else exists (select from {schema}.need_site s where s.need = e.need and s.kind = e.kind and s.site = e.site)
+                             and (e.what = 'site' or exists (
+                                  select from {schema}.need_job w where w.job_id = e.job and w.need = e.need and w.tries > 0)) end
+             group by e.need) x;
+    if v_names is null then
+        return '{}';
+    end if;
+    v_noted := {schema}.need_works(v_names, v_ages);
+    return array(select x from unnest(v_names) as x where x <> all (v_noted));
+end
+$fn$;
+
+-- prune_sites: forget where jobs have lacked a need, an hour after the last one did, unless it is away. Internal; called
+-- by prune.
+create or replace function {schema}.prune_sites(p_limit integer) returns void
+language sql as $fn$
+    delete from {schema}.need_site s where s.ctid = any (array(
+        select x.ctid from {schema}.need_site x
+         where x.at < clock_timestamp() - interval '1 hour'
+           and not exists (select from {schema}.need n where n.name = x.need and n.state <> 'watched')
+         limit p_limit for update skip locked))
 $fn$;
 
 -- known_needs: what workers must know: each need that has a row, with the time when it was closed (epoch microseconds), or

@@ -153,6 +153,7 @@ begin
         select x.name from {schema}.signal x where x.expires_at < clock_timestamp() order by x.expires_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
+    perform {schema}.prune_sites(p_limit);
     delete from {schema}.awaited a where a.until < clock_timestamp();
     delete from {schema}.waiting w where not exists (
         select from {schema}.parent p where p.id = w.parent and p.expires_at > clock_timestamp());

@@ -1,0 +1,67 @@
+"""The errors behind an error: its causes, and the members of its groups.
+
+Always true: a walk ends and yields no error twice, also if errors are their own causes (`raise error from error`) or
+form a circle. It uses no recursion, so groups may be nested to any depth.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final
+
+_DEEPEST: Final = 100
+
+
+def cause_of(error: BaseException) -> BaseException | None:
+    """The error that *error* was raised `from`."""
+    return error.__cause__
+
+
+def shown_before(error: BaseException) -> BaseException | None:
+    """The error that a traceback shows before *error*: its cause, or the one that was being handled."""
+    if error.__cause__ is not None or error.__suppress_context__:
+        return error.__cause__
+    return error.__context__
+
+
+def kept_in(attribute: str) -> Callable[[BaseException], BaseException | None]:
+    """How to find the cause of errors from libraries that keep it in *attribute*."""
+
+    def cause(error: BaseException) -> BaseException | None:
+        kept = getattr(error, attribute, None)
+        return kept if isinstance(kept, BaseException) else error.__cause__
+
+    return cause
+
+
+def with_causes(
+    error: BaseException,
+    cause: Callable[[BaseException], BaseException | None] = cause_of,
+    *,
+    depth: int = _DEEPEST,
+    members: bool = False,
+) -> Iterator[BaseException]:
+    """Yield *error* and its causes, the nearest first.
+
+    Args:
+        depth: The most errors of one chain. An attribute may return a new error each time.
+        members: Also yield the members of groups, each with a chain of its own.
+    """
+    seen: dict[int, BaseException] = {}  # holds them, so that no id is used again
+    left = deque([(error, depth)])
+    while left:
+        one, room = left.popleft()
+        if id(one) in seen:
+            continue
+        seen[id(one)] = one
+        yield one
+        if members and isinstance(one, BaseExceptionGroup):
+            left.extend((member, room) for member in one.exceptions)
+        if room > 1 and (following := cause(one)) is not None:
+            left.append((following, room - 1))
+
+
+def leaves(error: BaseException) -> list[BaseException]:
+    """The errors in the group *error* and in its groups, or *error* itself if it is no group."""
+    return [one for one in with_causes(error, depth=1, members=True) if not isinstance(one, BaseExceptionGroup)]

@@ -1,0 +1,50 @@
+"""Jobs with steps that need a bank. It is away while the file that BANK_AWAY names exists."""
+
+import asyncio
+import os
+from pathlib import Path
+
+from supervisor import Backoff, Job, Unavailable, handler
+
+REFUSED = 1_000_000
+
+
+def charge(number: int) -> int:
+    if number == REFUSED or Path(os.environ["BANK_AWAY"]).exists():
+        raise ConnectionError("refused")
+    return number
+
+
+def ship() -> None: ...
+
+
+@handler("o.order", needs="bank", max_attempts=2, backoff=Backoff(0.05, 0.05))
+async def order(job: Job, number: int, signal: str) -> None:
+    await job.step(f"charge:{number}", charge, number)
+    await job.wait_for(signal)
+    await job.step("ship", ship)
+
+
+@handler("o.group", max_attempts=1)
+async def in_a_group(job: Job, number: int, signal: str) -> None:
+    async def pay() -> None:
+        try:
+            await job.step("charge", charge, number)
+        except ConnectionError as error:
+            raise Unavailable("bank") from error
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(pay())
+    await job.wait_for(signal)
+
+
+@handler("o.between", needs="bank", max_attempts=1)
+async def between_steps(job: Job, number: int, signal: str) -> None:
+    charge(number)
+    await job.wait_for(signal)
+
+
+@handler("o.long", needs="bank", max_attempts=1)
+async def long(job: Job, number: int, signal: str) -> None:
+    await job.step("charge", charge, number)
+    await asyncio.Event().wait()
