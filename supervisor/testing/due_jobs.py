@@ -218,7 +218,8 @@ class Runs:
         settled: SettledJob | None = None
         if done and kept:
             outcome = Outcome.done()
-            if run.finished or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
+            stored = run.finished and not run.still_owes
+            if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
                 settled = SettledJob(job.id, "done", None)
         else:
             run.outcome = _ABORTED if done else run.outcome

@@ -30,7 +30,7 @@ from supervisor.testing.due_jobs import Call, carry_out
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.db.queries.steps import GatheredJob
+    from supervisor.db.queries.steps import EndOfJob
     from supervisor.model.new_job import NewJob
     from supervisor.testing.due_jobs import Actions
     from supervisor.testing.ran import Ran
@@ -201,7 +201,7 @@ class _Trials:
             raise AssertionError(f"{self.job.kind} has not ended after {_MOST_RUNS} runs")
         yield from runs.end()
         kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
-        ended: list[GatheredJob] = yield testing_sql.gathered(self.schema, [job_id])
+        ended: list[EndOfJob] = yield testing_sql.gathered(self.schema, [job_id])
         state = copy.deepcopy((yield Call(self.state)))  # it may be an object that the next run changes
         [one] = ended
         jobs = Counter(kind for id_, kind in kinds.items() if id_ > job_id)

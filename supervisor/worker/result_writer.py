@@ -128,6 +128,9 @@ class ResultWriter:
         if run.lost or run.finished:
             if run.finished and outcome.event != "done":
                 log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
+            if run.still_owes:
+                self._with_result.append(run)
+                return
             if run.too_late:
                 self._repeats.tell(
                     log.warning,

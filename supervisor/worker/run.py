@@ -10,7 +10,8 @@ Always true:
   may run the job again while the first run has not ended yet.
 * A run is asked to stop at most once, and the first reason counts.
 * A run whose lease was lost writes nothing more.
-* A run that its handler's own transaction has ended is not acknowledged again.
+* A run that its handler's own transaction has ended is not acknowledged again. If its job is gathered, what the
+  handler returns afterwards is stored by itself.
 
 Elsewhere: starting and stopping (executor.py); the writes (result_writer.py); what a handler can do with its Job
 (job_services.py).
@@ -24,16 +25,20 @@ from typing import Any, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.queries.worker import Ack, ClaimedJob
-from supervisor.errors import InvalidResult
+from supervisor.db.schema.constants import WANTED_HEADER
+from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
-from supervisor.model.return_values import MOST_BYTES, Returns
+from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
+from supervisor.runtime.log import get_logger
 from supervisor.worker.step_calls import StepCalls
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
+
+log = get_logger("worker")
 
 
 class Run:
@@ -55,6 +60,7 @@ class Run:
         "leaves",
         "lost",
         "outcome",
+        "owes",
         "result",
         "spent",
         "started",
@@ -111,6 +117,8 @@ class Run:
         """Whether its result is in doubt: the answer to the statement that stored it was lost."""
         self.too_late = False
         """Whether its handler returned a result only after its own transaction had ended the job without one."""
+        self.owes = False
+        """Whether its own transaction ends a gathered job whose result is to be stored afterwards."""
 
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""
@@ -125,12 +133,31 @@ class Run:
 
     @property
     def returns(self) -> Returns | None:
-        """How the result is written, or None if none is kept. The result of a gathered job is always kept."""
-        if self.handler is None:
+        """How the result is written, or None if none is kept. The result of a gathered job is always kept.
+
+        Raises InvalidResult if a gather has added the job, and its handler's return type has no JSON form.
+        """
+        handler = self.handler
+        if handler is None:
             return None
-        if self.handler.returns is None and PARENT_HEADER in self.job.headers:
-            return _gathered_returns(self.handler)
-        return self.handler.returns
+        if handler.returns is not None or not self._gathered:
+            return handler.returns
+        try:
+            return _gathered_returns(handler)
+        except InvalidHandler as error:
+            if self._only_wanted:
+                return None
+            raise InvalidResult(self.job.kind, f"it is gathered, but {error.__cause__}") from error
+
+    @property
+    def _gathered(self) -> bool:
+        headers = self.job.headers
+        return PARENT_HEADER in headers or WANTED_HEADER in headers
+
+    @property
+    def _only_wanted(self) -> bool:
+        """Whether the result is kept only for a gather that has not added the job. Then the job never fails over it."""
+        return self.handler is not None and self.handler.returns is None and PARENT_HEADER not in self.job.headers
 
     def set_result(self, value: object) -> None:
         """Set *value* as the result of the job. Raises InvalidResult."""
@@ -148,20 +175,43 @@ class Run:
             return self.leaves
         if self.returns is None:
             return Outcome.done()
-        if self.finished:
+        if self.finished and not self.owes:
             if value is not None and self.result is None:
                 self.too_late = True
             return Outcome.done()
         if value is not None or self.result is None:
-            self.set_result(value)
+            try:
+                self.set_result(value)
+            except InvalidResult as error:
+                if not self._only_wanted:
+                    raise
+                log.warning("result.not_kept", **self.log_fields(), reason=error.reason, did="lets the gather fail")
+                return Outcome.done()
         return Outcome.kept()
 
     def kept(self) -> tuple[str | None, float]:
-        """The result to store, as JSON, and for how many seconds; (None, 0) if the handler keeps no results."""
+        """The result to store, as JSON, and for how many seconds; (None, 0) if there is none to keep.
+
+        If the handler's own transaction ends a gathered job before its result is known, the text is empty, and the run
+        owes the result. Asked again afterwards, this returns the result, or the empty text if there will be none.
+        """
         returns = self.returns
-        if returns is None:
+        if returns is None or self.handler is None:
             return None, 0.0
-        return seal(self.result if self.result is not None else "null"), returns.kept_s
+        if not self._gathered:
+            return seal(self.result or "null"), returns.kept_s
+        unknown = self.result is None and not _returns_nothing(self.handler)
+        if self.finishing:
+            self.owes = unknown
+        kept_s = max(returns.kept_s, GATHERED_FOR_S) if PARENT_HEADER in self.job.headers else returns.kept_s
+        if unknown:
+            return ("", kept_s) if self.owes else (None, 0.0)
+        return seal(self.result or "null"), kept_s
+
+    @property
+    def still_owes(self) -> bool:
+        """Whether its job is done, and what `kept` returns is still to be stored."""
+        return self.finished and self.owes
 
     def stop(self, why: str) -> bool:
         """Ask the handler to stop; False if that is no longer possible, or has happened before.
@@ -200,6 +250,11 @@ class Run:
     def use_connection(self, conn: Any) -> None:
         """Note the connection of its handler's transaction; None when the transaction is over."""
         self.conn = conn
+
+
+@lru_cache(1024)
+def _returns_nothing(handler: Handler[...]) -> bool:
+    return returns_nothing(handler.fn, each=handler.batch is not None)
 
 
 @lru_cache(1024)

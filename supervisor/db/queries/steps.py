@@ -57,8 +57,8 @@ class WaitAnswer(NamedTuple):
     jobs: list[int] | None
 
 
-class GatheredJob(NamedTuple):
-    """How a gathered job has ended. `value` is JSON text."""
+class EndOfJob(NamedTuple):
+    """How a job has ended. `value` is JSON text."""
 
     id: int
     status: str | None
@@ -101,7 +101,7 @@ def stored_value(step: StoredStep) -> str | None:
     return None if step.value is None else seal(step.value)
 
 
-T = TypeVar("T", StoredStep, WaitAnswer, GatheredJob)
+T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
 
 
 def readable(found: T) -> T:

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
-from supervisor.db.queries.steps import GatheredJob, StoredStep, WaitAnswer, noted, readable, stored_value, waiting
+from supervisor.db.queries.steps import EndOfJob, StoredStep, WaitAnswer, noted, readable, stored_value, waiting
 from supervisor.db.queries.worker import EPOCH, ClaimedJob, Lane, SettledJob, finishing, numbers
 from supervisor.db.sending import array, ask, send
 
@@ -299,9 +299,9 @@ def wait_step(schema: str, session: int, job_id: int, token: int, wait: Wait) ->
     return readable(WaitAnswer(*row))
 
 
-def gathered(schema: str, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
+def gathered(schema: str, ids: Sequence[int]) -> Operation[list[EndOfJob]]:
     """How the jobs *ids* have ended, in this order."""
-    found = {row[0]: readable(GatheredJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
+    found = {row[0]: readable(EndOfJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
     return [found[job_id] for job_id in ids]
 
 

@@ -39,8 +39,8 @@ _APART: Final = '{"apart":'
 _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
 """The errors of failed jobs share this many characters in the step's value."""
 _NO_RESULT: Final = (
-    "it is done, but has left no result: it had begun without result_for before it was gathered, or it stopped "
-    "between job.transaction() and its return"
+    "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
+    "not returned after job.transaction()"
 )
 
 

@@ -183,7 +183,7 @@ class WorkerChildren:
         return await self._ask(run, name, partial(_carry_out, run, name, lambda _: operation()))
 
     async def _ask(self, run: Run, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
-        out_of_time = 0
+        out_of_time = blocked = 0
         while True:
             began = time.monotonic()
             try:
@@ -197,13 +197,15 @@ class WorkerChildren:
                         "gather fewer jobs at once, or raise SUPERVISOR_STATEMENT_TIMEOUT_S",
                         unsure=True,
                     ) from error
-                self._repeats.tell(
-                    log.warning,
-                    "gather.blocked" if state == _LOCKED else "steps.delayed",
-                    job_id=run.job.id,
-                    reason=first_line(error),
-                    did="tries again until the database answers",
-                )
+                blocked += state == _LOCKED
+                if state != _LOCKED or blocked > 2:  # the service's own statements hold locks for moments too
+                    self._repeats.tell(
+                        log.warning,
+                        "gather.blocked" if state == _LOCKED else "steps.delayed",
+                        job_id=run.job.id,
+                        reason=first_line(error),
+                        did="tries again until the database answers",
+                    )
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(first_line(error), unsure=True) from error
                 # However many gathers are blocked, most of the link's time is left to the steps of other runs.

@@ -6,6 +6,8 @@
 -- Moves    running -> done for (ids, claims).
 -- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts. p_for_s: how many seconds each
 --          result is kept. Both have the length of p_ids.
+-- Owed     An empty text says that the run ends a gathered job, and owes its result. The run then calls this once more:
+--          with the result, or with the empty text if it has none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
 -- Locks    rows of job, as the acknowledgements of work. The indexes are the same too.
 create or replace function {schema}.finish_with_results(
@@ -45,8 +47,9 @@ begin
           from gone g
          where p_keep > 0),
     put as (
-        insert into {schema}.result as r (job_id, value, stored_at, expires_at)
-        select g.id, p_values[g.place]::jsonb, v_now, v_now + make_interval(secs => p_for_s[g.place])
+        insert into {schema}.result as r (job_id, value, stored_at, expires_at, owed_by, owed_claims)
+        select g.id, coalesce(nullif(p_values[g.place], ''), 'null')::jsonb, v_now, v_now + make_interval(secs => p_for_s[g.place]),
+               case when p_values[g.place] = '' then p_session end, case when p_values[g.place] = '' then p_claims[g.place] end
           from gone g
             on conflict (job_id) do update
            set value = excluded.value, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
@@ -61,6 +64,14 @@ begin
     end if;
     if exists (select from {schema}.awaited a where a.until > v_now) then
         perform {schema}.tell_awaited(v_acked);
+    end if;
+    if cardinality(v_acked) < cardinality(p_ids) then
+        return query
+        update {schema}.result r
+           set value = coalesce(nullif(o.value, ''), 'null')::jsonb, owed_by = case when o.value = '' then 0 end
+          from unnest(p_ids, p_claims, p_values) as o (id, claims, value)
+         where r.job_id = o.id and r.owed_claims = o.claims and o.id <> all (v_acked)
+        returning r.job_id;
     end if;
     return query select unnest(v_acked);
 end

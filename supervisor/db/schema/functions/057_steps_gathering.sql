@@ -69,9 +69,9 @@ begin
     end if;
     insert into {schema}.job_after (parent, child, failed)
     select m.id, p_id, 'gather' from unnest(v_new) as m (id)
-     where exists (select from {schema}.job j where j.id = m.id)
-        or exists (select from {schema}.dead_letter d where d.id = m.id)
-        or exists (select from {schema}.result r where r.job_id = m.id);
+     where exists (select from {schema}.job j where j.id = m.id offset 0)
+        or exists (select from {schema}.dead_letter d where d.id = m.id offset 0)
+        or exists (select from {schema}.result r where r.job_id = m.id offset 0);
     update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
      where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
     update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child = p_id;
@@ -101,7 +101,12 @@ $fn$;
 --          null: the run has lost its job.
 create or replace function {schema}.resume_gather(p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer)
 returns boolean
-language plpgsql as $fn$
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
 declare
     v_members bigint[];
 begin
@@ -149,7 +154,7 @@ begin
               from way w
              cross join lateral (
                    select l.parent, null from {schema}.job_after l where l.child = w.id and l.withdrawn is null and w.id <> p_id
-                      and exists (select from {schema}.job j where j.id = l.parent)
+                      and exists (select from {schema}.job j where j.id = l.parent offset 0)
                     union all
                    select null, g.ordering_key from {schema}.gated g
                     where g.job_id = w.id and g.gate in ({parents_gate}, {order_gate}) and g.ordering_key is not null
@@ -161,7 +166,7 @@ begin
                    select f.job_id, null
                      from (select g.job_id from {schema}.gated g where g.ordering_key = w.key and g.gate = {order_gate}
                             order by g.job_id limit 100) f
-                    where exists (select from {schema}.job_after l where l.child = f.job_id)) n (id, key))
+                    where exists (select from {schema}.job_after l where l.child = f.job_id offset 0)) n (id, key))
         select true, w.first_key into v_met, v_key from way w where w.id = p_id limit 1;
         if v_met is null and cardinality(v_half) = cardinality(v_from) then
             return;
@@ -214,7 +219,7 @@ $fn$;
 --
 -- Returns  a row for each of the first ids, in their order: as many as have 8 MiB together, and at least one. kind and
 --          status are null if the job's record is gone. value: JSON text; null: no result is stored. owed: the worker that
---          has ended the job lives, and is still to store the result.
+--          has ended the job within the last minute lives, and is still to store the result.
 -- Expiry   A result counts for as long as it is there.
 create or replace function {schema}.gathered_ends(p_id bigint, p_members bigint[])
 returns table (id bigint, kind text, status text, value text, reason text, last_error text, owed boolean)
@@ -236,7 +241,8 @@ begin
                     when d.id is not null then d.status
                     when r.job_id is not null or h.kind is not null or l.parent is not null then 'done' end,
                case when r.owed_by is null then r.value::text end, d.reason, coalesce(j.last_error, d.last_error),
-               r.owed_by is not null and exists (select from {schema}.session s where s.id = r.owed_by and s.closed_at is null)
+               r.owed_by is not null and r.stored_at > clock_timestamp() - interval '1 minute'
+               and exists (select from {schema}.session s where s.id = r.owed_by and s.closed_at is null)
           into kind, status, value, reason, last_error, owed
           from (select gathered_ends.id) m
           left join {schema}.job j on j.id = m.id

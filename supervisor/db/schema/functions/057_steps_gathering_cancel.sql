@@ -72,8 +72,9 @@ begin
         v_busy := v_busy || array(select j.id from {schema}.job j where j.id = any (v_part) and j.id <> all (v_locked));
         v_part := array(
             select m.id from unnest(v_locked) as m (id)
-             where not exists (select from {schema}.job_after l join {schema}.job j on j.id = l.child
-                                where l.parent = m.id and l.failed = 'gather' and l.withdrawn is null));
+             where not exists (select from {schema}.job_after l
+                                cross join lateral (select from {schema}.job j where j.id = l.child offset 0) waits
+                                where l.parent = m.id and l.failed = 'gather' and l.withdrawn is null offset 0));
         v_part := array(select c.id from {schema}.cancel_job(v_part, null) c where c.what = 'cancelled');
         v_left := v_left[201:] || {schema}.withdraw_links(v_part, '{}');
     end loop;
@@ -92,7 +93,13 @@ $fn$;
 -- Links    A buried job keeps them for its retry.
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.cancel_gathered(p_id bigint) returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
 begin
     if current_setting('pg_supervisor.cancelling', true) = 'on'
        or not exists (select from {schema}.job_after l where l.child = p_id and l.failed = 'gather') then
@@ -112,7 +119,13 @@ $fn$;
 -- steps were forgotten.
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.drop_gathered(p_id bigint) returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
 begin
     perform {schema}.cancel_unwanted({schema}.withdraw_links(array[p_id], array(
         select unnest(s.jobs) from {schema}.step s
@@ -135,7 +148,7 @@ set jit = off
 as $fn$
 begin
     perform {schema}.drop_gathered(i.id) from unnest(p_ids) as i (id)
-      where case when exists (select from {schema}.job_after l where l.child = i.id)
-                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = 0) end;
+      where case when exists (select from {schema}.job_after l where l.child = i.id offset 0)
+                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = 0 offset 0) end;
 end
 $fn$;

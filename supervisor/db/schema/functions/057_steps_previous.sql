@@ -18,7 +18,11 @@ create or replace function {schema}.steps_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
 language sql stable as $fn$
     select s.name, s.number, s.place, s.kind, s.state, s.value::text, s.failures
-      from {schema}.step s where s.job_id = p_id order by s.place, s.name, s.number
+      from {schema}.step s
+     where s.job_id = p_id
+       -- Release 0.2.0 takes a stored gather for one whose jobs are enqueued.
+       and (s.kind <> 'jobs' or s.jobs is not null or s.state in ('done', 'failed'))
+     order by s.place, s.name, s.number
 $fn$;
 
 -- wait_step: let a running job wait in a step, or tell it that the wait is over.
@@ -52,7 +56,8 @@ begin
     insert into {schema}.step as s (job_id, name, number, place, kind, state, until, signal, jobs)
     values (p_id, p_name, p_number, p_place, p_kind, 'waiting',
             least(coalesce(p_until, v_now + make_interval(secs => p_for_s)), {schema}.parked_at()), p_signal, p_jobs)
-        on conflict (job_id, name, number) do update set state = case when s.state in ('done', 'failed') then s.state else 'waiting' end
+        on conflict (job_id, name, number) do update
+       set state = case when s.state in ('done', 'failed') then s.state else 'waiting' end, jobs = coalesce(s.jobs, excluded.jobs)
     returning s.* into v_step;
     if p_jobs is not null then
         if v_step.jobs is distinct from p_jobs then
