@@ -2,6 +2,7 @@
 
 import pytest
 
+from supervisor.db.statements import render, scripts
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.support.gates import bring_notes, look
 from tests.support.jobs import job
@@ -124,3 +125,13 @@ def test_the_previous_release_takes_over_a_gather_whose_jobs_are_not_enqueued_ye
     children = enqueue(parent.worker.conn, 2)
     waits = "select state, jobs from supervisor.wait_step(%s, %s, 1, 'parts', 1, 1, 'jobs', null, null, null, %s)"
     assert db.rows(waits, [parent.worker.session, parent.id, children]) == [("waiting", children)]
+
+
+def test_the_migration_wakes_a_job_whose_links_the_previous_release_has_lost(db):
+    parent = Parent(db, "parts")
+    parent.worker.settle(parent.held, "waiting")
+    db.execute("delete from supervisor.job_after; delete from supervisor.gate_note")
+    db.execute("delete from supervisor.job where id = %s", parent.children)
+    db.execute(render(dict(scripts("schema/migrations"))["0031_gathering"].split("\n\n")[-1], db.schema))
+    look(parent.worker.conn)
+    assert parent.worker.claim().ids == [parent.id]

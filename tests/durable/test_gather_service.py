@@ -118,3 +118,15 @@ def test_a_retry_waits_until_a_cancelled_child_has_stopped_and_runs_it_again(db,
     running.wait_event("gather.blocked", job_id=parent)
     (tmp_path / "go").touch()
     assert result(conn, parent) == ["9"]
+
+
+def test_a_gather_that_always_runs_out_of_time_fails_with_the_remedy(db, conn, start):
+    db.execute(
+        "create function too_slow() returns trigger language plpgsql as $$ begin raise query_canceled; end $$;"
+        "create trigger too_slow before insert on supervisor.job_after for each row execute function too_slow()"
+    )
+    start()
+    parent = gather(conn, spec("g.brief"), max_attempts=1)
+    becomes(db, parent, "dead")
+    assert "gather fewer jobs at once" in job(db, parent)["last_error"]
+    assert db.statuses() == {"dead": 1}
