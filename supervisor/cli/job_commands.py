@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from supervisor.adapters.operation import Operation
+    from supervisor.db.queries.job_commands import Moved
     from supervisor.db.queries.operator import Filter
     from supervisor.settings import Settings
 
@@ -33,6 +34,13 @@ _GRACE_S = 5.0
 _LONGEST_GRACE_S = 86400.0
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
+_AFTER_WAIT = {
+    None: "",
+    "sleep": ": its sleep ends then",
+    "signal": ", but still waits for its signal",
+    "jobs": ", but still waits for its jobs",
+    "need": ", but still waits while its need is closed",
+}
 
 
 class RetryCommand(JobCommand):
@@ -149,7 +157,7 @@ class CancelCommand(JobCommand):
 
 
 class RescheduleCommand(JobCommand):
-    """Change when queued jobs are due: now, or as --in or --at says. Running jobs are left alone."""
+    """Change when queued jobs are due: now, or as --in or --at says. A sleep ends then. Running jobs are left alone."""
 
     word = "reschedule"
     statuses = ("queued",)
@@ -173,7 +181,7 @@ class RescheduleCommand(JobCommand):
         if self._delay_s is not None and self._delay_s > _LONGEST_DELAY_S:
             raise wrong_use("--in", "is above ten years")
         self._at: datetime | None = None if at is None else read_option("--at", at, point)
-        self._moved: dict[int, datetime] = {}
+        self._moved: dict[int, Moved] = {}
 
     def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
         from supervisor.db.queries import job_commands
@@ -183,15 +191,20 @@ class RescheduleCommand(JobCommand):
         return Answered(done)
 
     def document(self) -> dict[str, Any]:
-        return {"rescheduled": [{"id": job_id, "run_at": run_at} for job_id, run_at in self._moved.items()]}
+        return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in self._moved.items()]}
 
     def tell(self, out: Console) -> None:
         if 0 < len(self._moved) <= _MOST_LISTED:
-            for job_id, run_at in self._moved.items():
-                out.print(f"job {job_id} is due {ago(run_at)}", style="green")
+            for job_id, moved in self._moved.items():
+                out.print(f"job {job_id} is due {ago(moved.run_at)}{_AFTER_WAIT[moved.waited_for]}", style="green")
             return
-        due = f", due {ago(next(iter(self._moved.values())))}" if self._moved else ""
-        out.print(f"{count(len(self._moved))} given another time{due}", style="green")
+        every = list(self._moved.values())
+        due = f", due {ago(every[0].run_at)}" if every else ""
+        out.print(f"{count(len(every))} given another time{due}", style="green")
+        if asleep := sum(moved.waited_for == "sleep" for moved in every):
+            out.print(f"{count(asleep)} of them sleep, and wake up then")
+        if waiting := sum(moved.waits_on for moved in every):
+            out.print(f"{count(waiting)} of them go on only if their signal, their jobs or their need is there by then")
 
 
 class ReleaseOrderCommand(JobCommand):

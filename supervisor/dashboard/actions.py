@@ -36,6 +36,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.schedules import pause_schedule, resume_schedule, run_schedule
 
 COMMANDS: Final = ("retry", "cancel", "force", "reschedule", "release", "answer")
+_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
@@ -71,20 +72,26 @@ log = get_logger("dashboard")
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """The result of one command. `taken` counts jobs left alone because another job holds their unique key."""
+    """The result of one command.
+
+    Attributes:
+        taken: Jobs that were left alone because another job holds their unique key.
+        waiting: Jobs that have a new time, but may wait beyond it.
+    """
 
     command: str
     done: int = 0
     asked: int = 0
     taken: int = 0
     missing: int = 0
+    waiting: int = 0
 
     def __add__(self, other: "Done") -> "Done":
         return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
 
     def query(self) -> dict[str, int | str]:
         """The result as parameters for the address of the next page."""
-        numbers = {"done": self.done, "asked": self.asked, "taken": self.taken, "missing": self.missing}
+        numbers = {name: getattr(self, name) for name in _COUNTS}
         return {"said": self.command, **{name: number for name, number in numbers.items() if number}}
 
     @classmethod
@@ -94,7 +101,7 @@ class Done:
         of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS)
         if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
             return None
-        return cls(params["said"], *(_small(params.get(name)) for name in ("done", "asked", "taken", "missing")))
+        return cls(params["said"], *(_small(params.get(name)) for name in _COUNTS))
 
     @property
     def good(self) -> bool:
@@ -139,6 +146,8 @@ class Done:
         parts = []
         if self.done:
             parts.append(f"{_jobs(self.done)} {words[self.command]}.")
+        if self.waiting:
+            parts.append(f"{_jobs(self.waiting)} still waiting for a signal, for other jobs or for a closed need.")
         if self.asked:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs(self.asked)} running and asked to stop{limit}.")
@@ -164,7 +173,8 @@ async def carry_out(answers: SharedAnswers, command: str, ids: Sequence[int], fi
     elif command == "reschedule":
         due = when(fields)
         moved = await _send(answers, lambda schema: job_commands.reschedule(schema, ids, **due))
-        done = Done(command, done=len(moved), missing=len(ids) - len(moved))
+        waiting = sum(one.waits_on for one in moved.values())
+        done = Done(command, done=len(moved), missing=len(ids) - len(moved), waiting=waiting)
     elif command == "release":
         freed = await _send(answers, lambda schema: job_commands.release_order(schema, ids))
         done = Done(command, done=len(freed), missing=len(ids) - len(freed))

@@ -3,7 +3,7 @@
 | job              | TaskResult                                             |
 |------------------|--------------------------------------------------------|
 | queued           | READY, also between two attempts                       |
-| running          | RUNNING                                                |
+| running          | RUNNING, also while it waits in a step                 |
 | done             | SUCCESSFUL                                             |
 | dead, cancelled  | FAILED                                                 |
 
@@ -29,6 +29,7 @@ from django.utils.module_loading import import_string
 import supervisor
 from supervisor import errors
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
+from supervisor.model.steps import WAITS
 
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,
@@ -54,7 +55,8 @@ def task_of(kind: str) -> Task[..., Any] | None:
 
 def read(job: Mapping[str, Any], task: Task[..., Any], backend: str) -> TaskResult[..., Any]:
     """The result of *task* whose job is *job*, a document of the statement `task_job`."""
-    waits = job["attempts"] == 0 and job["run_at"] > job["created_at"]
+    in_step = job["waits_for"] in WAITS
+    waits = not in_step and job["attempts"] == 0 and job["run_at"] > job["created_at"]
     stored = _changed(
         task,
         priority=-job["priority"],
@@ -70,7 +72,7 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str) -> TaskResu
     result: TaskResult[..., Any] = TaskResult(
         task=stored,
         id=str(job["id"]),
-        status=_STATUS[job["status"]],
+        status=_STATUS["running" if in_step else job["status"]],
         enqueued_at=moment(job["created_at"]),
         started_at=started_at,
         last_attempted_at=started_at,

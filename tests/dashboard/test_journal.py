@@ -1,7 +1,9 @@
 """What people see of a job's journal, in the shell and on its page."""
 
+from tests.db.test_begun import ends, waiting
 from tests.durable.test_repair import ORIGIN, dead_with
 from tests.e2e.test_cli import Cli
+from tests.support.queue import Holder
 
 SHOWN = (
     {"name": "bookkeeping", "kind": "branch", "state": "done"},
@@ -41,3 +43,15 @@ def test_a_pause_says_until_when(db, tmp_path):
     db.execute("select supervisor.retry_job(array[%s::bigint])", [job_id])
     shown = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, COLUMNS="200")("jobs", "show", str(job_id)).out
     assert "its next try, until 2999-01-01 00:00:00 UTC, after OSError" in shown
+
+
+def test_the_page_of_a_job_that_waits_says_what_another_time_does(db, dashboard, browser):
+    holder = Holder(db)
+    asleep, signalled = waiting(db, holder, "sleep", 86400), waiting(db, holder)
+    page = dashboard()
+    for job_id, button, notice in ((signalled, "Run now", "still waiting"), (asleep, "End its sleep now", "another")):
+        browser.open(f"{page.address}/jobs/{job_id}")
+        [found] = [one for one in browser.all("#orders button") if one.text == button]
+        found.click()
+        browser.wait_text(notice, ".notice.good")
+    assert ends(db, asleep) == [("done", None)]

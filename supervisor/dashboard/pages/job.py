@@ -13,6 +13,7 @@ from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
 from supervisor.db.queries import operator as operator_sql
+from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
 from supervisor.story import steps_of, tell
@@ -75,7 +76,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "can_retry": row["status"] in ("dead", "cancelled"),
             "can_cancel": living and row["cancel_at"] is None,
             "can_force": row["status"] == "running",
-            "can_move": row["status"] == "queued" and not any(step.waits for step in steps),
+            "can_move": row["status"] == "queued",
+            "sleeps": any(
+                step.waits and step.kind not in ("signal", "jobs") and step.name.partition("#")[0] != TIMER_STEP
+                for step in steps
+            ),
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,
             "grace_s": round(FORCE_S),

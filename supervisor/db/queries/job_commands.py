@@ -223,9 +223,21 @@ def release_order(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
     return [row[0] for row in (yield from ask(schema, "release_order", ids=numbers(ids)))]
 
 
+class Moved(NamedTuple):
+    """The new time of a job, and what it waited for: need, sleep, signal, jobs, or None."""
+
+    run_at: datetime
+    waited_for: str | None
+
+    @property
+    def waits_on(self) -> bool:
+        """Whether the job may wait beyond its new time. A sleep ends then."""
+        return self.waited_for not in (None, "sleep")
+
+
 def reschedule(
     schema: str, ids: Sequence[int], *, at: datetime | None = None, delay_s: float | None = None
-) -> Operation[dict[int, datetime]]:
+) -> Operation[dict[int, Moved]]:
     """Change when queued jobs are due: *at* a point in time, or *delay_s* from now.
 
     Without either, or with a time in the past, the jobs are due now.
@@ -235,4 +247,4 @@ def reschedule(
     """
     when = None if at is None else at.isoformat()
     rows = yield from _ask_beside_claims(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s)
-    return {row[0]: datetime.fromisoformat(row[1]) for row in rows}
+    return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}

@@ -32,6 +32,9 @@ NEED_HEADER: Final = "supervisor-need:"
 WANTED_HEADER: Final = "supervisor-result-wanted"
 """The header of a job that another producer has added, and that a job gathers because of its unique key."""
 
+TIMER_STEP: Final = "asyncio.timeout"
+"""The name of the steps of kind sleep that are time limits of asyncio, and no sleeps of the handler."""
+
 TURN_GATE: Final = 10
 """`gate_note.gate` of a note that a job with a fair_key is due, and needs a place in its lane."""
 
@@ -51,6 +54,7 @@ PLACEHOLDERS: Final = {
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",
+    "timer_step": f"'{TIMER_STEP}'",
     "cancelled_gate": str(CANCELLED_GATE),
     "dead_gate": str(DEAD_GATE),
     "gate_names": "array['" + "', '".join(GATES) + "']",

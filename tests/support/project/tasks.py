@@ -6,7 +6,7 @@ from asgiref.sync import sync_to_async
 from django.contrib.contenttypes.models import ContentType
 from django.db import connection, transaction
 
-from supervisor import Job, handler
+from supervisor import Cancel, Job, Unavailable, handler
 from supervisor.django import TaskContext, job_atomic, task
 
 
@@ -28,6 +28,16 @@ def sync_stock(shop: str = "all") -> str:
 @task(needs="host")
 def call() -> None:
     raise ConnectionRefusedError
+
+
+@task(max_attempts=1)
+def fail_in_a_group(error: str) -> None:
+    raise ExceptionGroup("tasks", [Cancel("no") if error == "cancel" else Unavailable("host")])
+
+
+@task(takes_context=True)
+def wait_for_approval(context: TaskContext) -> None:
+    context.job.wait_for("approval")
 
 
 @task

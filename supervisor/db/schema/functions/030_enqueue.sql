@@ -152,6 +152,9 @@ language sql as $fn$
 $fn$;
 
 -- key_holder: the job for which a row of unique_hold holds a key, and its state; no row if the key is free. Internal.
+--
+-- A queued job that has begun its steps holds its key as a running one does: it will not read again what its steps have
+-- read. Its state is still queued, so it can be replaced.
 create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text)
 language sql stable as $fn$
     select h.job_id, s.state
@@ -161,7 +164,9 @@ language sql stable as $fn$
                (select case when j.lease is null then 'queued' else 'running' end from {schema}.job j where j.id = h.job_id),
                (select d.status from {schema}.dead_letter d where d.id = h.job_id),
                'done') as state) s
-     where h.unique_key = p_key and s.state = any (h.states)
+     where h.unique_key = p_key
+       and case when s.state = 'queued' and exists (select from {schema}.step b where b.job_id = h.job_id offset 0) then 'running'
+                else s.state end = any (h.states)
        and (s.state in ('queued', 'running') or h.until > clock_timestamp())
 $fn$;
 
@@ -300,14 +305,18 @@ begin
                 end;
             end if;
             if v_ungate then
+                perform {schema}.cancel_gathered(v_other);
+                delete from {schema}.step s where s.job_id = v_other;
                 perform {schema}.ungate(v_other);
             end if;
-            -- The row becomes another job with the same id. So attempts and crashes of the old job do not count.
+            delete from {schema}.need_job w where w.job_id = v_other;
+            -- The row becomes another job with the same id. So attempts and crashes of the old job do not count. The keys
+            -- of steps contain created_at, and a run may have used one even if it has stored no step.
             update {schema}.job j
                set kind = p_kind, payload = p_payload, queue = p_queue, priority = p_priority, run_at = v_run_at,
                    max_attempts = p_max_attempts, max_crashes = p_max_crashes, timeout = p_timeout, headers = p_headers,
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, fair_key = null,
-                   fair_weight = null, gated = nullif(p_gated, false),
+                   fair_weight = null, gated = nullif(p_gated, false), created_at = case when j.claims > 0 then p_now else j.created_at end,
                    unique_key = case when v_row_holds then p_unique_key end
              where j.id = v_other;
             if v_held then
@@ -384,11 +393,11 @@ $fn$;
 --          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
 --          no keys. A job for which all of the first four are given is taken as it is.
 --          unique_key: at most one queued or running job has it. on_conflict: what happens if another job has it: skip
---          (keep that job), replace (a queued job gets the new kind, payload, place and limits; a running or ended job
---          is kept), raise (an error).
+--          (keep that job), replace (a queued job gets the new kind, payload, place and limits, and forgets its steps;
+--          a running or ended job is kept), raise (an error).
 --          unique_states: the states in which a job holds its key, of queued, running, done, dead and cancelled. The
 --          default is the first two, and with unique_for the first three. unique_for: how long after the enqueue an
---          ended job holds its key.
+--          ended job holds its key. For these states, a job that has begun its steps is running until it ends.
 --          ordering_key: jobs with the same key run one at a time, in the order of their ids. on_dead: whether a dead
 --          job lets the next one run, or holds it.
 --          concurrency_key, concurrency_limit: at most so many jobs with the same key run at a time.

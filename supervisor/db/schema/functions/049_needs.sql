@@ -105,7 +105,10 @@ begin
       from (select j.id, coalesce(j.gated, false) as gated from {schema}.job j
              where j.id = any (p_ids) and j.lease is null and j.run_at = {schema}.parked_at()
                for no key update skip locked) f;
-    foreach v_id in array coalesce(v_gated, '{}') loop
+    -- A job at a gate is always parked. If it has a due time, an operator or a wake-up has ended its wait.
+    v_gated := array(select g.job_id from {schema}.gated g
+                      where g.job_id = any (v_gated) and (g.gate is null or g.due_at = {schema}.parked_at()));
+    foreach v_id in array v_gated loop
         if {schema}.set_due(v_id, p_now) is null then
             v_free := v_free || v_id;
         end if;
@@ -119,7 +122,8 @@ begin
     update {schema}.need_job w set waits = false, since = p_now, not_before = null
      where w.job_id = any (p_ids)
        and (w.job_id = any (v_free || v_gated)
-            or not exists (select from {schema}.job j where j.id = w.job_id and j.lease is null and j.run_at = {schema}.parked_at()));
+            or not exists (select from {schema}.job j where j.id = w.job_id and j.lease is null and j.run_at = {schema}.parked_at())
+            or exists (select from {schema}.gated g where g.job_id = w.job_id and g.gate is not null and g.due_at < {schema}.parked_at()));
     return coalesce(v_free, '{}');
 end
 $fn$;

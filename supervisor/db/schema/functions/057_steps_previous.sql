@@ -32,7 +32,7 @@ $fn$;
 --          p_jobs: the jobs that this one has started, in the same transaction; null in later calls.
 -- Returns  state: done (value is that of the signal), failed (the time has passed without the signal), waiting, or null
 --          if the run has lost its job. jobs: those of the step.
--- Signals  The first signal of a name counts, also if it was sent before the wait.
+-- Signals  as in wait_end.
 create or replace function {schema}.wait_step(
     p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer, p_place integer, p_kind text,
     p_until timestamptz, p_for_s float8, p_signal text, p_jobs bigint[], out state text, out value text, out jobs bigint[]
@@ -75,7 +75,7 @@ begin
         return;
     end if;
     if v_step.signal is not null then
-        select g.value into v_signal from {schema}.signal g where g.name = v_step.signal and g.expires_at > v_now;
+        select e.value into v_signal from {schema}.wait_end(v_step, v_now) e where e.state = 'done';
         if found then
             state := 'done';
         end if;

@@ -1,4 +1,4 @@
--- What operators do with the steps of a dead or cancelled job.
+-- What operators do with the steps of a job.
 
 -- acted_on: whether the job has begun a step after its handler saw how this one ended. Internal.
 --
@@ -70,6 +70,7 @@ begin
     update {schema}.step s
        set again = case when s.again = 'retry' then 'next' else s.again end, failures = 0
      where s.job_id = any (p_ids) and (s.state = 'begun' or s.again in ('retry', 'next'));
+    update {schema}.step s set not_before = null where s.job_id = any (p_ids) and s.not_before is not null;
     -- Release 0.2.0 does not mark the wait whose failure ended the job. The cause may be gone: a signal came late, or a
     -- gathered job was retried.
     with last as materialized (
@@ -79,6 +80,24 @@ begin
         delete from {schema}.step s using last l where l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
     update {schema}.step s set state = 'waiting', ended_at = null
       from last l where not l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
+end
+$fn$;
+
+-- move_waits: let the steps of a queued job agree that it is due at p_at. Internal; the caller has locked the job.
+--
+-- Sooner   Of its sleeps and pauses, the one that ends first ends at p_at at the latest. Time limits stay as they are: to
+--          end one would fail a wait.
+-- Later    No signal and no gathered job makes it due before p_at.
+create or replace function {schema}.move_waits(p_id bigint, p_at timestamptz) returns void
+language plpgsql as $fn$
+begin
+    update {schema}.step s set until = p_at
+      from (select x.name, x.number from {schema}.step x
+             where x.job_id = p_id and x.until is not null and x.seen is distinct from 0
+               and (x.state = 'begun' or x.state = 'waiting' and x.kind = 'sleep' and x.name <> {timer_step})
+             order by x.until, x.place limit 1) first
+     where s.job_id = p_id and s.name = first.name and s.number = first.number and s.until > p_at;
+    update {schema}.step s set not_before = p_at where s.job_id = p_id and s.state in ('waiting', 'woken');
 end
 $fn$;
 

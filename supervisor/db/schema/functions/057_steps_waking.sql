@@ -4,6 +4,8 @@
 --
 -- What must hold   While a job waits that could go on, there is a note: a signal and the end of a gathered job leave
 --                  one, and so does the job itself when it begins to wait. Whichever commits last is checked after both.
+--                  A wait reads its signal from the table signal, however old that is. Before a signal leaves the table,
+--                  it is handed to the waits for which it came in time (hand_signal).
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- waits_until: when a job that waits in its steps is due; null if it does not wait. Internal; called by move.
@@ -31,12 +33,27 @@ begin
 end
 $fn$;
 
+-- signalled: whether the signal of a wait is there, in time or too late. Internal.
+create or replace function {schema}.signalled(p_step {schema}.step) returns boolean
+language plpgsql stable
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
+begin
+    return p_step.value is not null
+           or exists (select from {schema}.signal g where g.name = p_step.signal and g.expires_at > p_step.began_at);
+end
+$fn$;
+
 -- pass_steps: resume the jobs whose signal has come, or whose gathered jobs have all ended. Internal; called by
 -- pass_notes.
 --
 -- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
 -- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
+-- Put off  A job that an operator has put off is due at that time (step.not_before).
 create or replace function {schema}.pass_steps(p_keys text[]) returns bigint[]
 language plpgsql
 set plan_cache_mode = force_generic_plan
@@ -50,13 +67,14 @@ declare
     v_now timestamptz := clock_timestamp();
     v_ids bigint[] := '{}';
     v_key text;
+    v_at  timestamptz;
     v_most constant integer := 1000;
     r     record;
 begin
     foreach v_key in array p_keys loop
         for r in
             select s.job_id, row_number() over () as turn from {schema}.step s
-             where left(v_key, 2) = 's:' and s.signal = substr(v_key, 3) and s.state = 'waiting'
+             where left(v_key, 2) = 's:' and s.signal = substr(v_key, 3) and s.state = 'waiting' and {schema}.signalled(s)
                and exists (select from {schema}.job j where j.id = s.job_id and j.lease is null)
              union all
             select substr(v_key, 3)::bigint, 1 where left(v_key, 2) = 'j:'
@@ -67,13 +85,27 @@ begin
             end if;
             continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id)
                        or not exists (select from {schema}.job j where j.id = r.job_id and j.lease is null);
-            update {schema}.step s set state = 'woken'
-             where s.job_id = r.job_id and s.state = 'waiting'
-               and (s.signal is not null and exists (select from {schema}.signal g where g.name = s.signal and g.expires_at > v_now)
-                    or s.jobs is not null and not {schema}.any_left(s.jobs));
-            continue when not found;
-            if {schema}.set_due(r.job_id, v_now) is null then
-                update {schema}.job j set run_at = v_now where j.id = r.job_id;
+            with over as materialized (
+                select s.name, s.number from {schema}.step s
+                 where s.job_id = r.job_id and s.state = 'waiting'
+                   and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs))),
+            -- The sender of a signal may have locked a wait, and may keep its transaction open for long.
+            free as materialized (
+                select f.name, f.number from over o
+                 cross join lateral (select s.name, s.number from {schema}.step s
+                                      where s.job_id = r.job_id and s.name = o.name and s.number = o.number
+                                        for no key update skip locked) f),
+            noted as (
+                insert into {schema}.gate_note (at, gate, key)
+                select v_now + interval '100 ms', {step_gate}, 'j:' || r.job_id where exists (select from over) and not exists (select from free)),
+            woken as (
+                update {schema}.step s set state = 'woken' from free f
+                 where s.job_id = r.job_id and s.name = f.name and s.number = f.number
+                returning s.not_before)
+            select max(greatest(v_now, w.not_before)) into v_at from woken w;
+            continue when v_at is null;
+            if {schema}.set_due(r.job_id, v_at) is null then
+                update {schema}.job j set run_at = v_at where j.id = r.job_id;
                 perform {schema}.take_turns(array[j.id]) from {schema}.job j where j.id = r.job_id and j.fair_key is not null;
                 v_ids := v_ids || r.job_id;
             end if;
@@ -83,30 +115,107 @@ begin
 end
 $fn$;
 
+-- owed_to: the waits for which a signal came in time, and that do not have it yet. Internal; PostgreSQL inlines it.
+--
+-- Index    step_unsignalled.
+create or replace function {schema}.owed_to(p_signal {schema}.signal) returns table (job_id bigint, name text, number integer)
+language sql stable as $fn$
+    select s.job_id, s.name, s.number from {schema}.step s
+     where s.signal = p_signal.name and s.state in ('waiting', 'woken') and s.value is null
+       and s.began_at < p_signal.expires_at and p_signal.sent_at <= coalesce(s.until, 'infinity')
+$fn$;
+
+-- hand_signal: copy a signal to waits, so that it can leave its table. Internal; the caller has locked the signal.
+--
+-- Params   p_most: lock at most so many waits, and skip those that are locked. null: all of them, waiting for locks.
+-- Returns  how many waits have got it. Their state stays: the signal's note wakes their jobs.
+create or replace function {schema}.hand_signal(p_signal {schema}.signal, p_most integer) returns integer
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
+declare
+    v_count integer := 0;
+    r       record;
+begin
+    for r in select o.* from {schema}.owed_to(p_signal) o order by o.job_id limit p_most loop
+        if p_most is not null then
+            perform from {schema}.step s where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number) for no key update skip locked;
+            continue when not found;
+        end if;
+        update {schema}.step s set value = p_signal.value, ended_at = greatest(p_signal.sent_at, s.began_at)
+         where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number)
+           and s.state in ('waiting', 'woken') and s.value is null and s.began_at < p_signal.expires_at;
+        v_count := v_count + found::integer;
+    end loop;
+    return v_count;
+end
+$fn$;
+
+-- prune_signals: remove a short batch of signals whose time is over. Internal; called by prune.
+--
+-- Returns  how many signals were removed or handed to a wait.
+create or replace function {schema}.prune_signals(p_limit integer) returns integer
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $fn$
+declare
+    v_now    timestamptz := clock_timestamp();
+    v_count  integer := 0;
+    v_signal {schema}.signal;
+begin
+    for v_signal in
+        select g.* from {schema}.signal g where g.expires_at < v_now order by g.expires_at limit p_limit for update skip locked
+    loop
+        if exists (select from {schema}.owed_to(v_signal)) then
+            v_count := v_count + {schema}.hand_signal(v_signal, p_limit - v_count);
+        end if;
+        delete from {schema}.signal g where g.name = v_signal.name and not exists (select from {schema}.owed_to(v_signal));
+        v_count := v_count + found::integer;
+        exit when v_count >= p_limit;
+    end loop;
+    return v_count;
+end
+$fn$;
+
 -- signal: send a signal to the jobs that wait for this name, or will wait for it. For every language:
 --
 --     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
 --
 -- The signal counts when the caller's transaction commits. Jobs that wait for it go on at once.
 --
--- Params   p_value: what wait_for returns. p_keep: for how long later waits still find it.
+-- Params   p_value: what wait_for returns. p_keep: for how long later waits still find it. A job that waits for it
+--          already gets it however late it runs.
 -- Returns  whether it is the first one of this name. A later one changes nothing.
 -- Locks    If another transaction has sent this name and has not committed, this waits for it.
 -- Rights   those of its owner, as an enqueue.
 create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_earlier {schema}.signal;
 begin
     if p_name is null or octet_length(p_name) not between 1 and 512 then
         raise exception 'the name of a signal must have 1 to 512 bytes' using errcode = '22023';
     elsif p_keep is null or p_keep not between interval '1 second' and interval '366 days' then
         raise exception 'a signal is kept for 1 second to 366 days' using errcode = '22023';
     end if;
-    insert into {schema}.signal as s (name, value, expires_at) values (p_name, coalesce(p_value, 'null'), clock_timestamp() + p_keep)
-        on conflict (name) do update set value = excluded.value, sent_at = excluded.sent_at, expires_at = excluded.expires_at
-        where s.expires_at <= clock_timestamp();
-    if not found then
-        return false;
-    end if;
+    loop
+        insert into {schema}.signal (name, value, expires_at) values (p_name, coalesce(p_value, 'null'), clock_timestamp() + p_keep)
+            on conflict (name) do nothing;
+        exit when found;
+        select g.* into v_earlier from {schema}.signal g where g.name = p_name for update;
+        if v_earlier.expires_at > clock_timestamp() then
+            return false;
+        elsif found then
+            perform {schema}.hand_signal(v_earlier, null);
+            delete from {schema}.signal g where g.name = p_name;
+        end if;
+    end loop;
     insert into {schema}.gate_note (gate, key) values ({step_gate}, 's:' || p_name);
     perform {schema}.tell_gates(clock_timestamp());
     return true;

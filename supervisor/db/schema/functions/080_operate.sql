@@ -123,6 +123,8 @@ $fn$;
 -- Returns  the ids that were changed, with their new time. If an id is missing, the job was not queued: it runs, or it
 --          has ended.
 -- Gates    A job that waits at a gate stays there. When it may pass, it is due at the new time.
+-- Waits    No job runs before the new time, whatever wakes it. A sleep or a step's pause ends then at the latest
+--          (move_waits). A job that waits for a signal, for jobs or for a need checks that then, and may wait again.
 -- Locks    the queued jobs, in the order of their keys, as bulks of producers lock them. Claims skip locked rows. If a
 --          claim has locked a row first, this waits for it, and leaves that job alone. That can deadlock, as in
 --          cancel_job.
@@ -163,6 +165,12 @@ begin
             v_left := v_job.start_by - coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id),
                                                 greatest(v_job.run_at, v_job.created_at));
             insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);
+        end if;
+        if v_job.gated then
+            perform {schema}.move_waits(v_job.id, v_at);
+        end if;
+        if v_job.run_at = {schema}.parked_at() then  -- it would take the turn of a probe
+            update {schema}.need_job w set waits = false where w.job_id = v_job.id and w.waits;
         end if;
         v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;
         update {schema}.job j

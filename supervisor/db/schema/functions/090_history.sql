@@ -149,10 +149,7 @@ begin
          order by x.expires_at limit 10 * p_limit for update skip locked));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
-    delete from {schema}.signal g where g.name = any (array(
-        select x.name from {schema}.signal x where x.expires_at < clock_timestamp() order by x.expires_at limit p_limit));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
+    v_total := v_total + {schema}.prune_signals(p_limit);
     perform {schema}.prune_sites(p_limit);
     delete from {schema}.awaited a where a.until < clock_timestamp();
     delete from {schema}.waiting w where not exists (
