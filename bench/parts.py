@@ -29,12 +29,12 @@ from supervisor.db.queries.worker import Lane, Mark
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.durable.store import Store
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.steps import Store
 from supervisor.worker.transactions import Transactions
 
 WORKER: Final = ("claim", "take", "run", "task", "ack", "count")

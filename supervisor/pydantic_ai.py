@@ -13,7 +13,7 @@ most, the one that was under way. Outside of `steps_of` the agent runs as if it 
 Tools run one after the other, so that each run comes to the same steps in the same order. An agent that a tool runs is
 part of the step of that tool.
 
-Elsewhere: steps (worker/steps.py); the page for users (docs/agents.md). Needs the extra `pydantic-ai`.
+Elsewhere: steps (worker/durable/); the page for users (docs/agents.md). Needs the extra `pydantic-ai`.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ _DEAD: Final = {
     "no_key": "dead: no worker had the key of its payload in time",
     "in_doubt": "dead: it is unknown whether a step has happened; `supervisor jobs answer` settles that",
     "step": "dead: a step cannot be stored or read back",
+    "handled": "dead: its handler acted on the error of a step and then failed, so a retry would end in the same way",
     "signal": "dead: a signal did not come in time",
     "jobs": "dead: jobs that it has gathered failed",
     "operator": "dead: ended by an operator",

@@ -23,7 +23,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeAlias, TypeVar, overload
+
+from supervisor.model.steps import FIND_AFTER_S
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Sequence
@@ -77,13 +79,16 @@ class Steps(Protocol):
         find: Callable[..., Any] | None,
         attempts: int,
         backoff: Backoff | BackoffFunction | None,
+        find_after: Seconds,
     ) -> Any: ...
     def transaction(self, name: str) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds) -> Any: ...
     def sleep_until(self, name: str, when: datetime) -> Any: ...
     def wait_for(self, signal: str, timeout: Seconds | None) -> Any: ...
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any: ...
-    def key(self, name: str) -> str: ...
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any: ...
+    def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
+    def key(self, name: str | None) -> str: ...
 
 
 Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
@@ -256,6 +261,7 @@ class Job:
         find: Callable[..., Any] | None = None,
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
+        find_after: Seconds = FIND_AFTER_S,
     ) -> Awaitable[T]: ...
     @overload
     def step(
@@ -266,6 +272,7 @@ class Job:
         find: Callable[..., Any] | None = None,
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
+        find_after: Seconds = FIND_AFTER_S,
     ) -> Any: ...
     def step(
         self,
@@ -275,43 +282,44 @@ class Job:
         find: Callable[..., Any] | None = None,
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
+        find_after: Seconds = FIND_AFTER_S,
     ) -> Any:
         """Call *function* with *args* once in the life of the job, and return what it returns.
 
-        The value is stored before this returns. A later run of the job gets the stored value, and does not call the
-        function. In an `async def` handler, await the answer; the function may be async or plain.
+        What comes of it is stored before this returns. A later run of the job gets the same value, or the same error if
+        the handler has caught that, and does not call the function. In an `async def` handler, await the answer; the
+        function may be async or plain.
 
         Args:
-            name: Names the step in this handler. If it is used again, as in a loop, each use is a step of its own.
+            name: Names the step. If it is used again, in a loop or by another branch, each use is a step of its own.
             function: Its return annotation says how the value is stored and read back, as for results.
             find: If the process dies while the function runs, it is unknown whether it has had its effect. Then *find*
                 is called first, with the same arguments. It returns the value, `Found(value)`, or None if the function
                 has had no effect and must run again. It raises `InDoubt` if it cannot say.
             attempts: How often the step is tried before its error reaches the handler.
             backoff: The wait between these tries, as for a handler.
+            find_after: How long a call may still be under way after its process has died or it has timed out. *find*
+                is not asked before that.
 
         Raises:
-            InvalidStep: The step cannot be stored or read back. If the handler does not catch this, the job is dead.
-            LeaseLost: This run no longer holds the job. Nothing was stored.
+            InvalidStep: The step cannot be stored or read back. The job is dead, even if the handler catches this.
         """
-        return self._steps().step(name, function, args, find, attempts, backoff)
+        return self._steps().step(name, function, args, find, attempts, backoff, find_after)
 
     def step_transaction(self, name: str) -> StepTransaction:
         """Commit the handler's own writes together with a step: their effect in this database happens exactly once.
 
         ``async with job.step_transaction("reserve") as conn`` in an async handler, ``with`` in a plain one. If an
-        earlier run has committed the step, the block ends at the first use of *conn*.
-
-        Raises:
-            LeaseLost: at the end of the block, if this run no longer holds the job; everything is rolled back.
+        earlier run has committed the step, the block ends at the first use of *conn*. So what the block reads reaches
+        later runs only through the `value` of the object that this returns.
         """
         return self._steps().transaction(name)
 
     def sleep(self, name: str, duration: Seconds) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
 
-        The run ends here, and a later run comes back to this line. Await it in an `async def` handler, like
-        `sleep_until`, `wait_for` and `gather`.
+        The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
+        `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first` and `gather`.
         """
         return self._steps().sleep(name, duration)
 
@@ -329,6 +337,14 @@ class Job:
         """
         return self._steps().wait_for(signal, timeout)
 
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None = None) -> Any:
+        """Go on when one of *signals* was sent, and return its `name` and `value`, as a named tuple. See `wait_for`.
+
+        Raises:
+            SignalTimeout: None of them came within *timeout*.
+        """
+        return self._steps().wait_for_first(signals, timeout)
+
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.
 
@@ -339,10 +355,21 @@ class Job:
         """
         return self._steps().gather(name, jobs)
 
-    def step_key(self, name: str) -> str:
+    def restart(self, /, **arguments: object) -> NoReturn:
+        """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.
+
+        Each run reads all steps of its job. A loop that goes on for long calls this from time to time, with its state.
+
+        Raises:
+            InvalidStep: The arguments do not fit the handler. The job is dead.
+        """
+        self._steps().restart(arguments)
+
+    def step_key(self, name: str | None = None) -> str:
         """Return a key that is unique to this job and this step, and the same in every run.
 
-        Give it to a provider as its idempotency key. In a loop, it is for the use of *name* that runs, or comes next.
+        Give it to a provider as its idempotency key. In the function of a step it is the key of that step, and *name*
+        may be left out. Elsewhere it is for the next use of *name* in this branch.
         """
         return self._steps().key(name)
 

@@ -13,6 +13,7 @@
     waits in a step          -> waiting                              not a failure; the worker makes this outcome
     a step is in doubt       -> dead, reason "in_doubt"              a person decides
     a step cannot be stored or read             -> dead, reason "step"
+    raises the error of a step after acting on it -> dead, reason "handled"
     a signal or gathered jobs failed            -> dead, reason "signal", "jobs"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
@@ -193,7 +194,8 @@ class Outcome:
         error: A text for people, with several lines; None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
         reason: A word from a small fixed set: error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt,
-            signal, jobs, need, unknown_kind, unknown_arguments, no_key, expired. For a done run, "result" if there is a
+            handled, signal, jobs, need, unknown_kind, unknown_arguments, no_key, expired.
+            For a done run, "result" if there is a
             result to store.
         backoff: The wait that the handler declares for this error. None means its usual one.
         need: What the job lacks, if the event is "unavailable" or "held".
@@ -230,6 +232,13 @@ class Outcome:
     def failed(cls, exc: BaseException, delay: float | None = None) -> Outcome:
         """The handler raised *exc*. Its type, message and last frames are kept."""
         return cls("failed", _error_text(exc), delay, "error")
+
+    @classmethod
+    def handled(cls, exc: BaseException, step: str) -> Outcome:
+        """The handler has acted on the error of *step*, and then raised *exc*."""
+        headline, _, rest = _error_text(exc).partition("\n")
+        why = f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed"
+        return cls("dead", _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
 
     @classmethod
     def timed_out(cls, seconds: float) -> Outcome:

@@ -1,13 +1,16 @@
 """Names and limits of the steps of a durable job.
 
-Elsewhere: what a handler can call (job.py); how steps run (worker/steps.py).
+Elsewhere: what a handler can call (job.py); how steps run (worker/durable/).
 """
 
 from __future__ import annotations
 
+import json
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+
+from supervisor.runtime.causes import leaves
 
 T = TypeVar("T")
 
@@ -16,6 +19,14 @@ WAITS: Final = ("sleep", "signal", "jobs")
 STEP_KINDS: Final = ("step", "transaction", *WAITS)
 MAX_STEP_NAME_BYTES: Final = 512
 MAX_STEP_BYTES: Final = 1024 * 1024
+MAX_STEPS: Final = 100_000
+WARN_STEPS: Final = 10_000
+"""A job logs a warning at each multiple of this many steps."""
+MAX_SIGNALS: Final = 100
+FIND_AFTER_S: Final = 30.0
+"""How long a call whose answer was lost may still be under way, unless its step says otherwise."""
+ROUND_HEADER: Final = "supervisor-round"
+"""The header that says how often a job has started afresh."""
 MAX_GATHERED: Final = 10_000
 MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
@@ -23,19 +34,47 @@ PARENT_HEADER: Final = "supervisor-parent-job"
 GATHERED_FOR_S: Final = 30 * 86_400.0
 """How long the result of a gathered job is kept if its handler has no `result_for`."""
 
-inside_step: Final[ContextVar[str | None]] = ContextVar("step", default=None)
+
+class _Named(Protocol):
+    name: str
+
+
+inside_step: Final[ContextVar[_Named | None]] = ContextVar("step", default=None)
 
 
 def current_step() -> str | None:
     """The name of the step whose function or transaction the caller runs in. None if it is in none."""
-    return inside_step.get()
+    step = inside_step.get()
+    return None if step is None else step.name
+
+
+def round_of(headers: str) -> int:
+    """How often the job with these *headers* (JSON text) has started afresh."""
+    found = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
+    return found if isinstance(found, int) else 0
 
 
 class Waiting(BaseException):
-    """Ends a run whose job waits in a step. The job goes on later, in another run.
+    """Ends a handler, or a thread of it, whose job goes on in another run.
 
-    It passes through `except Exception`. Code in `finally` runs, as at any other end.
+    It passes through `except Exception`. Code in `finally` runs, as at any other end, but no step begins there.
     """
+
+
+class Afresh(Waiting):
+    """Ends a handler whose job starts afresh."""
+
+
+def is_wait(error: BaseException) -> bool:
+    """Whether *error* only says that the job goes on in another run. A group of tasks raises it in a group."""
+    return all(isinstance(one, Waiting) for one in leaves(error))
+
+
+class Signal(NamedTuple):
+    """The signal that came first."""
+
+    name: str
+    value: Any
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,22 +11,22 @@ Elsewhere: what is compared after a death (survives.py).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import current_step
-from supervisor.testing.due_jobs import Call, Runs
+from supervisor.testing.due_jobs import Runs
 from supervisor.testing.job_services import OnConnection, on_connection
+from supervisor.worker.durable.call import CANCELLED
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.db.queries.steps import StoredStep, Wait, WaitAnswer
+    from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.due_jobs import Actions
     from supervisor.testing.perform import Performance
     from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
@@ -43,10 +43,12 @@ class DeathPlan:
     Attributes:
         dies_at: The number of the point, from 1. None: never.
         points: The points that the runs of the job have passed. The last one may be that of the death.
+        waits: The names and numbers of the waits that have begun.
     """
 
     dies_at: int | None = None
     points: list[str] = field(default_factory=list)
+    waits: set[tuple[str, int]] = field(default_factory=set)
 
     @property
     def death(self) -> str | None:
@@ -66,6 +68,16 @@ class Process:
         """Raise Died if the process is dead."""
         if self.dead:
             raise Died
+
+    def begins(self, wait: Wait) -> bool:
+        """Whether *wait* is new. A run may ask about it any number of times."""
+        new = wait[:2] not in self._plan.waits
+        self._plan.waits.add(wait[:2])
+        return new
+
+    def afresh(self) -> None:
+        """The job has forgotten its steps."""
+        self._plan.waits.clear()
 
     def at(self, point: str) -> None:
         """The process has come to *point*. Raise Died if it dies there, or is dead."""
@@ -102,7 +114,7 @@ class MortalRuns(Runs):
 
         return on_connection(_Mortal(self.adapter, self.conn, self.schema, self.session, process), session)
 
-    def ended(self, performance: Performance) -> Actions[None]:
+    def ended(self, performance: Performance) -> None:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
         run = performance.run
         if run.job.id != self.job_id:
@@ -113,9 +125,6 @@ class MortalRuns(Runs):
                 process.at("after the end of the handler, before that is stored")
         if process.dead:
             run.outcome = Outcome("interrupted")
-            services: Any = run.context and run.context.services
-            # Steps of other branches may still run. What they do must not mix with the next run.
-            yield Call(services.steps.others_ended)
 
 
 class _Mortal(OnConnection):
@@ -125,21 +134,31 @@ class _Mortal(OnConnection):
         super().__init__(adapter, conn, schema, session)
         self._process = process
 
-    async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
+    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
         self._process.lives()
-        name = _name(step)
-        if step.kind == "step" and (step.state == "done" or error is not None):
-            self._process.at(f"after the call of {name}, before that is stored")
-        await super().store(run, step, error, ran_s)
-        if (step.kind, step.state) == ("jobs", "begun"):
-            return
-        self._process.at(f"after {'the start of ' if step.state == 'begun' and error is None else ''}{name} is stored")
+        for note in notes:
+            if note.step.kind == "step" and note.ran_s is not None:
+                self._process.at(f"after the call of {_name(note.step)}, before that is stored")
+            elif note.step.kind == "jobs" and note.ran_s is not None:
+                self._process.at(f"after the end of the wait {_name(note.step)}")
+        await super().store(run, notes)
+        for note in notes:
+            if (point := _stored(note)) is not None:
+                self._process.at(point)
 
-    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
         self._process.lives()
-        answer = await super().wait(run, wait)
-        self._process.at(f"after the {'start' if answer.state == 'waiting' else 'end'} of the wait {_name(wait)}")
-        return answer
+        answers = await super().wait(run, waits)
+        for wait, answer in zip(waits, answers, strict=True):
+            if answer.ends is None and self._process.begins(wait):
+                self._process.at(f"after the start of the wait {_name(wait)}")
+        return answers
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+        self._process.at("before the job starts afresh")
+        await super().start_afresh(run, payload, headers)
+        self._process.afresh()
+        self._process.at("after the job has started afresh")
 
     async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         self._process.lives()
@@ -162,6 +181,21 @@ class _Mortal(OnConnection):
     def _committed(self) -> None:
         if current_step() is not None:  # else the job has ended, and does not run again
             self._process.at(f"after the commit of {_transaction()}")
+
+
+def _stored(note: StepNote) -> str | None:
+    """The point after *note* is stored. None if its number would depend on chance, or another point is the same."""
+    step = note.step
+    if step.kind == "branch" or step.seen == CANCELLED:
+        return None
+    if note.ran_s is None:
+        begins = step.kind == "step" and step.state == "begun" and note.pause_s is None
+        return f"after the start of {_name(step)} is stored" if begins else None
+    return (
+        f"after the end of the wait {_name(step)}"
+        if step.kind in ("sleep", "signal")
+        else f"after {_name(step)} is stored"
+    )
 
 
 def _transaction() -> str:

@@ -64,7 +64,7 @@ class Performs(Protocol):
         ...
 
 
-class Call:
+class CallOfTest:
     """Call a function of the test, and await its answer if it is awaitable."""
 
     def __init__(self, function: Callable[[], Any]) -> None:
@@ -194,9 +194,8 @@ class Runs:
             self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
         return on_connection(self._steps, lambda: self.session)
 
-    def ended(self, performance: Performance) -> Actions[None]:
+    def ended(self, performance: Performance) -> None:
         """A handler has ended, and its end is not stored yet."""
-        yield from ()
 
     def next(self) -> Actions[Ran | None]:
         """Run the next due job. None if there is none."""
@@ -209,7 +208,7 @@ class Runs:
         guarded: bool = yield testing_sql.guard(self.adapter)
         performance = Performance(job, self.offers(job))
         yield performance
-        yield from self.ended(performance)
+        self.ended(performance)
         kept: bool = True
         if guarded:
             kept = yield testing_sql.unguard()

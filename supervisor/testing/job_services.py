@@ -3,7 +3,7 @@
     OneRun         `run`: steps are kept until the run ends, and what a job waits for never comes
     OnConnection   `drain`: steps are rows, written on the caller's connection by the service's functions
 
-Always true: worker/steps.py decides what a run does with its steps, in both cases. On the caller's connection, a step
+Always true: worker/durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
 stays stored if its run fails later, as in the service, where each step is committed.
 
 Elsewhere: running the handler (perform.py); the statements (supervisor/db/queries/testing.py).
@@ -12,22 +12,25 @@ Elsewhere: running the handler (perform.py); the statements (supervisor/db/queri
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+import math
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
-from weakref import WeakKeyDictionary
 
 from supervisor.adapters import psycopg
+from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
 from supervisor.model.handler import registry
 from supervisor.testing import own_loop
 from supervisor.worker.durable import children_store
+from supervisor.worker.durable.store import finish_on
 from supervisor.worker.job_services import Offers
-from supervisor.worker.step_store import finish_on
 from supervisor.worker.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -40,6 +43,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_LOOK_S: Final = 0.0005
 _NO_DATABASE: Final = (
     "a transaction of the job needs a database, and this run has none: enqueue the job and use drain(conn)"
 )
@@ -59,44 +63,81 @@ def _unreported(run: Run, share: float, note: str | None) -> None:
     """Do nothing: progress is not shown in tests."""
 
 
-class OneRun:
-    """The steps of a run without a database. `WorkerSteps` itself remembers them; there is no later run.
+class InTest:
+    """What the stores of tests share. They never drain, and have no lease to lose."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        self.loop = loop
+        self._side = own_loop.SideLoop()
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* for a plain handler: on the caller's event loop, or on one beside it."""
+        return self._side.finish(work) if self.loop is None else finish_on(self.loop, work)
+
+    def await_for_thread(self, work: Awaitable[T]) -> T:
+        """Await the user's *work* for a plain handler: on the caller's event loop, or in one of its own."""
+        return own_loop.run(work) if self.loop is None else finish_on(self.loop, work)
+
+    def run_ended(self) -> None:
+        """Free what the run has used."""
+        self._side.close()
+
+    def draining(self) -> bool:
+        """Never."""
+        return False
+
+    def holds(self) -> bool:
+        """Always."""
+        return True
+
+
+class OneRun(InTest):
+    """The steps of a run without a database. The run itself remembers them; there is no later one.
 
     Attributes:
         due_in_s: Seconds until the waiting job goes on; None if that is unknown.
     """
 
     def __init__(self) -> None:
+        super().__init__()
         self.due_in_s: float | None = None
+        self._ends: dict[tuple[str, int], float] = {}
+        self._without_jobs: set[tuple[str, int]] = set()
 
-    async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
+    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
         """Do nothing."""
 
     async def load(self, run: Run) -> list[StoredStep]:
         """There was no earlier run."""
         return []
 
-    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
-        """Let the run wait, unless its time has come."""
-        seconds = wait.for_s
-        if wait.until is not None:
-            seconds = (wait.until - datetime.now(UTC)).total_seconds()
-        if seconds is not None and seconds <= 0:
-            return WaitAnswer("done", None, None)
-        if seconds is not None:
-            self.due_in_s = seconds if self.due_in_s is None else min(seconds, self.due_in_s)
-        return WaitAnswer("waiting", None, None)
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+        """Let the run wait, unless the time has come."""
+        answers = [self._answer(wait) for wait in waits]
+        left = min((one.left_s for one in answers if one.left_s is not None), default=None)
+        self.due_in_s = None if left is None else math.ceil(left * 10) / 10
+        return answers
+
+    def _answer(self, wait: Wait) -> WaitAnswer:
+        now = time.monotonic()
+        seconds = wait.for_s if wait.until is None else (wait.until - datetime.now(UTC)).total_seconds()
+        left = self._ends.setdefault(wait[:2], math.inf if seconds is None else now + seconds) - now
+        if left <= 0 or wait[:2] in self._without_jobs:
+            return WaitAnswer("failed" if wait.kind == "signal" else "done", None, max(0.0, -left), None)
+        return WaitAnswer(None, None, None, None if left == math.inf else round(left, 6))
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+        """Note that the job is due at once."""
+        self.due_in_s = 0.0
 
     async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
-        """Do nothing: nothing runs *jobs*."""
+        """Nothing runs *jobs*, so the wait is over only if there are none."""
+        if not jobs:
+            self._without_jobs.add((name, number))
 
     async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
         """None has ended: a run without a database gets here only if it has gathered no jobs."""
         return []
-
-    def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* for a plain handler."""
-        return own_loop.run(work)
 
     def connection(self) -> NoReturn:
         """Fail: there is none."""
@@ -107,40 +148,43 @@ class OneRun:
         raise RuntimeError(_NO_DATABASE)
 
 
-class OnConnection:
+class OnConnection(InTest):
     """Steps and transactions of handlers on the connection of a drain. Make it in the event loop of the drain, if any.
 
-    Always true: one task uses the connection at a time. Others wait for the end of a transaction, so a rollback undoes
-    only the writes of its own task.
+    Always true: one branch uses the connection at a time. Others wait for the end of a transaction, so a rollback
+    undoes only the writes of its own branch.
     """
 
     def __init__(self, adapter: Adapter, conn: Any, schema: str, session: int) -> None:
+        super().__init__(asyncio.get_running_loop() if adapter.is_async else None)
         self.schema = schema
         self._adapter = adapter
         self._conn = conn
         self._session = session
-        self._loop = asyncio.get_running_loop() if adapter.is_async else None
-        self._turns: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
+        self._in_use = threading.Lock()
 
     # ---- steps
 
-    async def store(self, run: Run, step: StoredStep, error: str | None = None, ran_s: float = 0.0) -> None:
-        """Store *step*. Raises LeaseLost."""
-        note = StepNote(run.job.id, run.job.token, step, error, ran_s)
-        if not await self._kept(testing_sql.note_step(self.schema, self._session, note)):
+    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+        """Store *notes*. Raises LeaseLost."""
+        if not await self._kept(testing_sql.store_steps(self.schema, self._session, notes)):
             raise LeaseLost(run.job.id)
 
     async def load(self, run: Run) -> list[StoredStep]:
         """The steps that the job has begun."""
-        return await self._kept(testing_sql.steps_of(self.schema, run.job.id))
+        return await self._kept(steps_sql.journal_of(self.schema, run.job.id))
 
-    async def wait(self, run: Run, wait: Wait) -> WaitAnswer:
-        """Let *run* wait, or learn that its wait is over. Raises LeaseLost."""
-        job = run.job
-        answer = await self._kept(testing_sql.wait_step(self.schema, self._session, job.id, job.token, wait))
-        if answer.state is None:
-            raise LeaseLost(job.id)
-        return answer
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+        """Let *run* wait in just these steps, and learn which are over. Raises LeaseLost."""
+        answers = await self._kept(steps_sql.await_steps(self.schema, self._session, *run.key, waits))
+        if answers is None:
+            raise LeaseLost(run.job.id)
+        return answers
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+        """Forget the steps of the job, and give it *payload* and further *headers*. Raises LeaseLost."""
+        if not await self._kept(steps_sql.start_afresh(self.schema, self._session, *run.key, payload, headers)):
+            raise LeaseLost(run.job.id)
 
     async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
@@ -151,10 +195,6 @@ class OnConnection:
     async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
         return await self._kept(children_store.ends(self.schema, run, name, number, ids))
-
-    def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* for a plain handler: on the caller's event loop, or in one of its own."""
-        return own_loop.run(work) if self._loop is None else finish_on(self._loop, work)
 
     # ---- transactions
 
@@ -169,12 +209,13 @@ class OnConnection:
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the caller's connection to a plain handler."""
-        with psycopg.lent(self.finish(self._driver()), is_async=False) as conn:
-            yield conn
-        self.finish(self._kept(_nothing()))
+        with self._using(nested=_has_turn.get() or self.finish(self._take_turn())):
+            with psycopg.lent(self.finish(self._driver()), is_async=False) as conn:
+                yield conn
+            self.finish(self._kept(_nothing()))
 
     async def _driver(self) -> Any:
-        if self._loop is not None:
+        if self.loop is not None:
             conn = self._adapter.driver
         else:
             conn = await own_loop.outside(lambda: self._adapter.driver)
@@ -200,20 +241,30 @@ class OnConnection:
 
     async def _use(self, work: Callable[[], Any]) -> Any:
         async with self._turn():
-            return await (own_loop.outside(work) if self._loop is None else work())
+            return await (own_loop.outside(work) if self.loop is None else work())
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
-        """Wait until no other task uses the connection."""
-        if _has_turn.get():
+        """Use the connection, once no other branch does."""
+        with self._using(nested=_has_turn.get() or await self._take_turn()):
             yield
-            return
-        async with self._turns.setdefault(asyncio.get_running_loop(), asyncio.Lock()):
-            _has_turn.set(True)
-            try:
-                yield
-            finally:
+
+    async def _take_turn(self) -> bool:
+        """Wait until no other branch uses the connection. Returns False, for `_using`."""
+        while not self._in_use.acquire(blocking=False):  # noqa: ASYNC110 - the other one may be in a thread
+            await asyncio.sleep(_LOOK_S)
+        return False
+
+    @contextmanager
+    def _using(self, *, nested: bool) -> Iterator[None]:
+        """The caller has its turn. Unless that is *nested* in a longer one, it ends with the block."""
+        _has_turn.set(True)
+        try:
+            yield
+        finally:
+            if not nested:
                 _has_turn.set(False)
+                self._in_use.release()
 
 
 _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)

@@ -2,6 +2,7 @@
 
     run(work)              awaits *work* in an event loop of its own, and returns its result
     await outside(call)    in such *work*: calls *call* in the same thread, while the loop stands still
+    SideLoop.finish(work)  the same as `run`, but all such work shares one event loop, and any thread may call it
 
 In a program that uses Django, its own bridge does both (asgiref). Then the ORM in async code uses the connection of the
 calling thread too, as in Django's async tests, and sees the transaction of the test.
@@ -15,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
@@ -22,13 +24,16 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
+_LOOK_S: Final = 1.0
+"""Waits have a time limit, so that the thread does not seem to wait for another one of its handler."""
+
 
 class _Call(NamedTuple):
     call: Callable[[], Any]
     answer: asyncio.Future[Any]
 
 
-_calls: Final[ContextVar[asyncio.Queue[_Call] | None]] = ContextVar("calls", default=None)
+_calls: Final[ContextVar[asyncio.Queue[_Call] | SideLoop | None]] = ContextVar("calls", default=None)
 
 
 def run(work: Awaitable[T]) -> T:
@@ -61,6 +66,73 @@ async def outside(call: Callable[[], T]) -> T:
     answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     calls.put_nowait(_Call(call, answer))
     return await answer
+
+
+class SideLoop:
+    """An event loop in a thread of its own, which is started when it is first needed.
+
+    What its work wants done `outside` is done by a thread that waits in `finish`: if it can, the one that made this.
+    """
+
+    def __init__(self) -> None:
+        self._owner = threading.get_ident()
+        self._changed = threading.Condition()
+        self._calls: deque[_Call] = deque()
+        self._waiting: set[int] = set()
+        self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work*, while the calling thread waits."""
+
+        async def body() -> T:
+            _calls.set(self)
+            return await work
+
+        me = threading.get_ident()
+        with self._changed:
+            if self._running is None:
+                loop = asyncio.new_event_loop()
+                self._running = (loop, threading.Thread(target=loop.run_forever, name="steps", daemon=True))
+                self._running[1].start()
+            loop = self._running[0]
+            self._waiting.add(me)
+        over = asyncio.run_coroutine_threadsafe(body(), loop)
+        over.add_done_callback(lambda _: self._notify())
+        while (wanted := self._next(me, over)) is not None:
+            try:
+                loop.call_soon_threadsafe(wanted.answer.set_result, wanted.call())
+            except Exception as error:
+                loop.call_soon_threadsafe(wanted.answer.set_exception, error)
+        return over.result()
+
+    def _next(self, me: int, over: Future[Any]) -> _Call | None:
+        """The next call for this thread; None once its own work is *over*."""
+        with self._changed:
+            while not over.done():
+                if self._calls and (me == self._owner or self._owner not in self._waiting):
+                    return self._calls.popleft()
+                self._changed.wait(_LOOK_S)
+            self._waiting.discard(me)
+            self._changed.notify_all()
+            return None
+
+    def put_nowait(self, call: _Call) -> None:
+        """Let a waiting thread make *call*."""
+        self._calls.append(call)
+        self._notify()
+
+    def _notify(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
+
+    def close(self) -> None:
+        """End the thread, if there is one. A later `finish` starts another."""
+        running, self._running = self._running, None
+        if running is not None:
+            loop, thread = running
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.close()
 
 
 def _run_by_django(work: Awaitable[T]) -> T:

@@ -13,7 +13,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from supervisor.errors import UnknownKind
 from supervisor.model.batch import outcomes
@@ -29,6 +29,7 @@ from supervisor.worker.run import Run
 if TYPE_CHECKING:
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.job import Lend
+    from supervisor.testing.job_services import InTest
     from supervisor.worker.job_services import Offers
     from supervisor.worker.transactions import FinishingTransaction
 
@@ -122,9 +123,9 @@ class Performance:
         arguments = handler.bind(self.run.job.payload, self.run.context, self._offers.hooks.made)
         if self._cancel:
             self.run.stop("cancel")
-        value = handler.fn(**arguments)
+        value = self.run.call(handler, arguments)
         check_begun(handler, value)
-        return _of_one(handler, own_loop.run(value) if inspect.isawaitable(value) else value)
+        return _of_one(handler, self._offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value)
 
     def _raised(self, error: BaseException) -> Outcome:
         if self.run.context is not None and self.run.handler is not None and not self.run.handler.is_async:
@@ -173,7 +174,7 @@ class Performance:
 
         async def call() -> Any:
             arguments = handler.bind(run.job.payload, run.context, self._offers.hooks.made)
-            return _of_one(handler, await handler.fn(**arguments))
+            return _of_one(handler, await run.call(handler, arguments))
 
         async with self._hooks_of(handler, directly) as hooks:
             await self._follow(loop.create_task(self._within(hooks, call)))
@@ -195,6 +196,7 @@ class Performance:
 
     def _ended(self, outcome: Outcome, error: BaseException | None = None) -> None:
         self.run.ended = time.monotonic()
+        cast("InTest", self._offers.steps).run_ended()
         self.run.outcome = outcome
         self.exception = None if outcome is self.run.leaves else error
 

@@ -20,12 +20,13 @@ from typing import TYPE_CHECKING, Any, Final, overload
 from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
 from supervisor.client.signals import signal
+from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.testing.deaths import DeathPlan, MortalRuns
-from supervisor.testing.due_jobs import Call, carry_out
+from supervisor.testing.due_jobs import CallOfTest, carry_out
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -178,9 +179,9 @@ class _Trials:
         return end
 
     def _run(self, runs: MortalRuns) -> Actions[_End]:
-        yield Call(self.reset)
+        yield CallOfTest(self.reset)
         yield testing_sql.forget_signals(self.schema, self.signals)
-        [(job_id, _)] = yield Call(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
+        [(job_id, _)] = yield CallOfTest(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
         runs.job_id = job_id
         kinds: dict[int, str] = {}
         yield from runs.start()
@@ -193,7 +194,7 @@ class _Trials:
                     break
             elif unsent:
                 for name, value in unsent.items():
-                    yield Call(partial(signal, self.conn, name, value, schema=self.schema))
+                    yield CallOfTest(partial(signal, self.conn, name, value, schema=self.schema))
                 unsent = {}
             elif not (yield from self._time_passes()):
                 yield from self._stuck(job_id)
@@ -202,7 +203,7 @@ class _Trials:
         yield from runs.end()
         kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
         ended: list[EndOfJob] = yield testing_sql.gathered(self.schema, [job_id])
-        state = copy.deepcopy((yield Call(self.state)))  # it may be an object that the next run changes
+        state = copy.deepcopy((yield CallOfTest(self.state)))  # it may be an object that the next run changes
         [one] = ended
         jobs = Counter(kind for id_, kind in kinds.items() if id_ > job_id)
         return _End(one.status, one.reason, json.loads(one.value or "null"), dict(jobs), state, one.error)
@@ -220,7 +221,7 @@ class _Trials:
         return bool((yield testing_sql.lanes(self.schema, None)))
 
     def _stuck(self, job_id: int) -> Actions[None]:
-        steps = yield testing_sql.steps_of(self.schema, job_id)
+        steps = yield steps_sql.journal_of(self.schema, job_id)
         waits = ", ".join(repr(step.name) for step in steps if step.state == "waiting")
         raise AssertionError(
             f"{self.job.kind} never ends: it waits for {waits or 'something else'}. "

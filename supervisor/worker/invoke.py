@@ -22,6 +22,7 @@ import math
 import time
 from collections.abc import Awaitable
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -33,9 +34,10 @@ from supervisor.model import job as context
 from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
-from supervisor.model.steps import Waiting
+from supervisor.model.steps import is_wait
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.durable.stand_ins import NotKept, probing
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.job_services import Offers, WorkerRunServices
@@ -94,9 +96,9 @@ class Invoker:
             if self._django.maybe_broken:
                 await self._django.close_broken()
             if self.hooks.around and run.context is not None:
-                value = await self.hooks.wrap(run.context, partial(handler.fn, **arguments))
+                value = await self.hooks.wrap(run.context, partial(run.call, handler, arguments))
             else:
-                value = await handler.fn(**arguments)
+                value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
             outcome = run.returned(value)
         except BaseException as error:
             outcome = await self.failed(run, error, span)
@@ -128,7 +130,7 @@ class Invoker:
 
     def call_plain(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call a plain handler in its thread, and return its value."""
-        value = handler.fn(**arguments)
+        value = run.call(handler, arguments)
         check_begun(handler, value)
         return self._awaited(run, value) if inspect.isawaitable(value) else value
 
@@ -199,13 +201,6 @@ def check_begun(handler: Handler[...], value: object) -> None:
             raise TypeError("the handler is a generator, so its code did not run: write it without yield")
 
 
-def _is_wait(error: BaseException) -> bool:
-    """Whether *error* only says that the job waits. A group of tasks raises it in an exception group."""
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_wait, error.exceptions))
-    return isinstance(error, Waiting)
-
-
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
     """What the error hooks get for a run that raised *error*. None if the attempt has not failed."""
     if outcome.event not in ("failed", "dead") or outcome.reason == "retry" or run.finished:
@@ -219,7 +214,7 @@ def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseExceptio
 
 def judge(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason decides."""
-    if run.leaves is not None and _is_wait(error):
+    if run.leaves is not None and is_wait(error):
         return run.leaves
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
@@ -230,7 +225,20 @@ def judge(run: Run, error: BaseException) -> Outcome:
         # Its transaction is rolled back. If only the session has moved, this worker still holds the job and releases
         # it.
         return Outcome("interrupted", reason="lease_lost")
-    return _lacking(run, _by_class(run, Outcome.from_exception(error), error), error)
+    if run.calls is None:
+        return _lacking(run, _by_class(run, Outcome.from_exception(error), error), error)
+    return _of_durable(run, error)
+
+
+def _of_durable(run: Run, error: BaseException) -> Outcome:
+    """The outcome of a run with steps. Its *error* may be a stored one, of which not everything was kept."""
+    with probing():
+        outcome = Outcome.from_exception(error)
+        with suppress(NotKept):
+            outcome = _lacking(run, _by_class(run, outcome, error), error)
+    if run.handled is None or outcome.event == "dead":
+        return outcome
+    return Outcome.handled(error, run.handled)
 
 
 def _lacking(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

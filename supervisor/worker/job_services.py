@@ -1,6 +1,6 @@
 """What the `Job` object of a handler can do: the services that the worker gives each run.
 
-Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (steps.py).
+Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (durable/).
 """
 
 from collections.abc import Callable, Mapping
@@ -8,9 +8,11 @@ from dataclasses import dataclass, field, replace
 
 from supervisor.model.handler import Handler
 from supervisor.model.job import Lend
+from supervisor.worker.durable.root import Root
+from supervisor.worker.durable.steps import WorkerSteps
+from supervisor.worker.durable.store import Store
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
-from supervisor.worker.steps import Store, WorkerSteps
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
 
@@ -39,12 +41,12 @@ class Offers:
 class WorkerRunServices:
     """The services behind the `Job` object of one run."""
 
-    __slots__ = ("_offers", "_run", "_steps")
+    __slots__ = ("_offers", "_run", "root")
 
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run
         self._offers = offers
-        self._steps: WorkerSteps | None = None
+        self.root = run.root = Root(run, offers)
 
     def cancelled(self) -> bool:
         """Whether the run was asked to stop."""
@@ -82,7 +84,4 @@ class WorkerRunServices:
         """The steps of this run."""
         if self._run.together is not None:
             raise RuntimeError("a batch handler has no steps: its jobs run together, and could not wait one by one")
-        if self._steps is None:
-            of = self._offers
-            self._steps = WorkerSteps(self._run, of.steps, of.transactions, of.handlers, of.traces)
-        return self._steps
+        return self.root.steps

@@ -70,6 +70,7 @@ from supervisor.wire.messages import (
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
+from supervisor.worker.durable.store import StepStore
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, StartFailed
 from supervisor.worker.job_services import Offers
@@ -81,7 +82,6 @@ from supervisor.worker.progress import Progress
 from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
-from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.transactions import Transactions
 
@@ -230,7 +230,12 @@ class Worker:
             on_full=self._claim_was_full,
         )
         steps = StepStore(
-            self._new_link("pg-supervisor steps"), settings.schema_, self._session.settled, counts.step_ended
+            self._new_link("pg-supervisor steps"),
+            settings.schema_,
+            self._session.settled,
+            counts.step_ended,
+            lease_until=self._session.lease_until,
+            draining=self._draining.is_set,
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
         self._logs = LogStore(

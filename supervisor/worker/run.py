@@ -17,11 +17,13 @@ Elsewhere: starting and stopping (executor.py); the writes (result_writer.py); w
 (job_services.py).
 """
 
+from __future__ import annotations
+
 import asyncio
 import math
 import time
-from functools import lru_cache
-from typing import Any, TypeAlias
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.queries.worker import Ack, ClaimedJob
@@ -34,6 +36,9 @@ from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.step_calls import StepCalls
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.root import Root
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
@@ -53,6 +58,7 @@ class Run:
         "entry",
         "finished",
         "finishing",
+        "handled",
         "handler",
         "inner",
         "job",
@@ -62,6 +68,7 @@ class Run:
         "outcome",
         "owes",
         "result",
+        "root",
         "spent",
         "started",
         "stop_reason",
@@ -99,6 +106,10 @@ class Run:
         """How much of its key's rate limit it has used, if its handler has reported that."""
         self.leaves: Outcome | None = None
         """How the run ends, whatever its handler does, because the job has begun to wait in a step."""
+        self.root: Root | None = None
+        """Calls its handler as the root of its branches; None if the handler cannot ask for steps."""
+        self.handled: str | None = None
+        """The step whose error the handler has raised after it had acted on it. No retry can end otherwise."""
         self.calls: StepCalls | None = None
         """Which of its steps have really run; None while its handler has asked for no step.
 
@@ -241,6 +252,14 @@ class Run:
     def wait_for(self, task: asyncio.Task[Any] | None) -> None:
         """Note the task on the event loop that the thread of a plain handler waits for. Called on the loop."""
         self.inner = task
+
+    def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
+        """Call *handler*, and return what it returns. That is an awaitable for an async one."""
+        if self.root is None or self.together is not None:
+            return handler.fn(**arguments)
+        if handler.is_async:
+            return self.root.awaited(handler.fn(**arguments))
+        return self.root.called(partial(handler.fn, **arguments))
 
     def hang_up(self) -> None:
         """Close the connection of its transaction: the handler gets an error, and the transaction is rolled back."""

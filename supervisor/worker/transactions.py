@@ -7,20 +7,26 @@
 Always true: if the run no longer holds its job, the last statement says so, and everything is rolled back (LeaseLost).
 Waiting for a connection or a statement in here ends at the run's deadline, so the process need not be killed.
 
-Elsewhere: the pools (db/connections/handler_pools.py); steps (steps.py).
+Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/transaction.py).
 """
+
+from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.db.queries.worker import Cost, End, finish, finish_sync, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.job import Lend
+from supervisor.model.steps import inside_step
 from supervisor.worker.run import Run
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.steps import WorkerSteps
 
 
 class Connections(Protocol):
@@ -169,8 +175,25 @@ class FinishingTransaction(HandlerTransaction):
         super().__init__(runs[0], transactions)
         self._runs = runs
 
+    @property
+    def _steps(self) -> WorkerSteps | None:
+        root = self._run.root
+        return root.steps if root is not None and root.is_durable else None
+
+    async def __aenter__(self) -> Any:
+        if (steps := self._steps) is not None and inside_step.get() is None:
+            await steps.others_ended()
+        return await super().__aenter__()
+
+    def __enter__(self) -> Any:
+        if (steps := self._steps) is not None and inside_step.get() is None:
+            steps.wait_for_others()
+        return super().__enter__()
+
     async def _send_last(self) -> bool:
         of = self._transactions
+        if (steps := self._steps) is not None:
+            steps.check_end()
         if not self._held:
             return False
         await note_spent(self._conn, of.schema, of.session(), self._costs())
@@ -178,6 +201,8 @@ class FinishingTransaction(HandlerTransaction):
 
     def _send_last_sync(self) -> bool:
         of = self._transactions
+        if (steps := self._steps) is not None:
+            steps.check_end()
         if not self._held:
             return False
         note_spent_sync(self._conn, of.schema, of.session(), self._costs())

@@ -97,7 +97,7 @@ def test_the_queues_say_how_many_wait_in_steps(db: Database, dashboard: Start, b
     first, second, third, fourth = worker.claim(4).jobs
     worker.wait(first, Wait("a", 1, 1, "signal", signal="a"))
     worker.wait(second, Wait("b", 1, 1, "signal", signal="b"))
-    worker.wait(third, Wait("c", 1, 1, "jobs", jobs=tuple(later)))
+    worker.wait(third, Wait("c", 1, 1, "jobs"), later)
     worker.wait(fourth, Wait("d", 1, 1, "sleep", for_s=3600))
     db.execute("update supervisor.step set began_at = now() - interval '3 days' where signal = 'a'")
     page = dashboard()

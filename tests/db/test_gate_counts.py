@@ -76,7 +76,7 @@ def test_jobs_that_wait_in_steps_are_counted_by_what_they_wait_for(db: Database)
     worker.wait(late, Wait("a", 1, 1, "signal", for_s=3600, signal="a"))
     worker.wait(cancelled, Wait("b", 1, 1, "signal", signal="b"))
     worker.wait(patient, Wait("c", 1, 1, "signal", signal="c"))
-    worker.wait(parent, Wait("a", 1, 1, "jobs", jobs=tuple(child)))
+    worker.wait(parent, Wait("a", 1, 1, "jobs"), child)
     for job, age in ((over, 500), (late, 400), (cancelled, 300), (patient, 200), (parent, 100)):
         db.execute(
             "update supervisor.step set began_at = now() - make_interval(secs => %s) where job_id = %s", [age, job.id]

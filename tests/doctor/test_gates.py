@@ -118,11 +118,11 @@ def test_jobs_that_wait_in_steps_are_neither_late_nor_stuck(patient: Patient) ->
             Wait("a", 1, 1, "signal", signal="a"),
             Wait("b", 1, 1, "signal", signal="b"),
             Wait("c", 1, 1, "sleep", for_s=86_400),
-            Wait("d", 1, 1, "jobs", jobs=(later, dead)),
+            Wait("d", 1, 1, "jobs"),
         ),
         strict=True,
     ):
-        worker.wait(jobs[job_id], wait)
+        worker.wait(jobs[job_id], wait, (later, dead) if wait.kind == "jobs" else None)
     db.rows("select * from supervisor.cancel_job(array[%s::bigint])", [dead])
     look(worker.conn)
     db.execute("update supervisor.step set began_at = began_at - interval '30 days'")

@@ -18,14 +18,14 @@ def charge(number: int) -> int:
 def ship() -> None: ...
 
 
-@handler("o.order", needs="bank", max_attempts=2, backoff=Backoff(0.05, 0.05))
+@handler("outage.order", needs="bank", max_attempts=2, backoff=Backoff(0.05, 0.05))
 async def order(job: Job, number: int, signal: str) -> None:
     await job.step(f"charge:{number}", charge, number)
     await job.wait_for(signal)
     await job.step("ship", ship)
 
 
-@handler("o.group", max_attempts=1)
+@handler("outage.group", max_attempts=1)
 async def in_a_group(job: Job, number: int, signal: str) -> None:
     async def pay() -> None:
         try:
@@ -38,13 +38,13 @@ async def in_a_group(job: Job, number: int, signal: str) -> None:
     await job.wait_for(signal)
 
 
-@handler("o.between", needs="bank", max_attempts=1)
+@handler("outage.between", needs="bank", max_attempts=1)
 async def between_steps(job: Job, number: int, signal: str) -> None:
     charge(number)
     await job.wait_for(signal)
 
 
-@handler("o.long", needs="bank", max_attempts=1)
+@handler("outage.long", needs="bank", max_attempts=1)
 async def long(job: Job, number: int, signal: str) -> None:
     await job.step("charge", charge, number)
     await asyncio.Event().wait()

@@ -24,11 +24,11 @@ def away(service, tmp_path, monkeypatch):
     return tmp_path / "away"
 
 
-def orders(db, numbers, kind="o.order"):
+def orders(db, numbers, kind="outage.order"):
     return enqueue_all(db, [{"kind": kind, "payload": {"number": n, "signal": f"go:{n}"}} for n in numbers])
 
 
-@pytest.mark.parametrize("kind", ["o.order", "o.group", "o.between", "o.long"])
+@pytest.mark.parametrize("kind", ["outage.order", "outage.group", "outage.between", "outage.long"])
 def test_jobs_that_call_and_do_not_end_end_an_outage(db, away, kind):
     away.touch()
     orders(db, range(40), kind)

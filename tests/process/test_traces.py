@@ -171,7 +171,7 @@ def test_each_step_that_runs_is_a_child_of_its_run(db: Database, traced: Traced,
     first, second, last = map(inside, runs)
     assert list(first) == ["step charge 1", "transaction reserve 1"]
     assert list(second) == ["step ship 1", "step ship 2", "step refund 1", "enqueue o.async "]
-    assert list(last) == ["step refund 1"], "it has failed, so it runs again; the others have stored values"
+    assert list(last) == [], "all have stored values, or the error that the handler has caught"
     for name, own in (("charge 1", "bank"), ("reserve 1", "stock"), ("ship 2", "post")):
         [step] = [span for label, span in {**first, **second}.items() if label.endswith(name)]
         assert list(inside(step)) == [f"{own} "]

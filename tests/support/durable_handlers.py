@@ -155,7 +155,7 @@ def find_payment(job: Job, mode: str) -> int | Found[None] | None:
 
 @handler("d.pay", result_for=600)
 async def pay_once(job: Job, mode: str) -> int | None:
-    return await job.step("pay", pay, job, mode, find=find_payment)
+    return await job.step("pay", pay, job, mode, find=find_payment, find_after=0.1)
 
 
 # -- failures ------------------------------------------------------------------------------------------

@@ -15,7 +15,9 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from supervisor.db.queries.steps import Wait, waiting
+from supervisor import adapters
+from supervisor.db.queries import gathering
+from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.db.queries.worker import (
     EPOCH,
     ClaimedJob,
@@ -298,11 +300,14 @@ class Holder:
     def ack(self, *jobs: Held, keep: int = 1) -> Claim:
         return work(self.conn, self.session, 0, acks=jobs, keep=keep)
 
-    def wait(self, job: Held, wait: Wait) -> None:
-        """Let *job* wait in a step, and leave the worker."""
-        given = waiting(self.session, job.id, job.token, wait)
-        rows = self.conn.execute(statement("wait_step", self.db.schema), given).fetchall()
-        assert [row[0] for row in rows] == ["waiting"]
+    def wait(self, job: Held, wait: Wait, jobs: Sequence[int] | None = None) -> None:
+        """Let *job* wait in a step, for *jobs* if it gathers some, and leave the worker."""
+        adapter, schema, run = adapters.of(self.conn), self.db.schema, (self.session, job.id, job.token)
+        if jobs is not None:
+            note = StepNote(job.id, job.token, StoredStep(*wait[:4], "begun", None, 0))
+            assert store_steps_sync(self.conn, schema, self.session, [note])
+            assert adapter.run(gathering.begin(schema, job.id, wait.name, wait.number, jobs, [])) is None
+        assert [answer.ends for answer in adapter.run(await_steps(schema, *run, [wait]))] == [None]
         self.settle(job, "waiting")
 
     def settle(self, jobs: Held | Sequence[Held], event: str, **options: Any) -> dict[int, tuple[str, float | None]]:

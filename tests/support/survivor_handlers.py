@@ -125,7 +125,7 @@ def find_charge(job: Job) -> int | None:
 
 @handler("survivor.pay")
 async def pay(job: Job) -> None:
-    await job.step("charge", charge, job, find=find_charge)
+    await job.step("charge", charge, job, find=find_charge, find_after=0.1)
 
 
 @handler("survivor.pay_blind")

@@ -122,8 +122,9 @@ class Engine:
     async def recover(self, run: EngineRun, *, after: int | None = None) -> EngineRun:
         if after is not None:
             await self._conn.execute(
-                "delete from supervisor.step where job_id = %s and place not in "
-                "(select place from supervisor.step where job_id = %s and state = 'done' order by place limit %s)",
+                "delete from supervisor.step where job_id = %s and place > (select coalesce(max(place), 0) from ("
+                "select place from supervisor.step where job_id = %s and state = 'done' and kind <> 'branch' "
+                "order by place limit %s) kept)",
                 [run.id, run.id, after],
             )
         return await self._ended(int(run.id))
@@ -133,20 +134,20 @@ class Engine:
         while self._output is None:
             assert await drain(self._conn, ahead=timedelta(days=1), limit=1)
         cursor = await self._conn.execute(
-            "select name, state from supervisor.step where job_id = %s order by place", [job_id]
+            "select name, state from supervisor.step where job_id = %s and kind <> 'branch' order by place", [job_id]
         )
         steps = await cursor.fetchall()
         assert self._agent is not None
-        done, begun = [
+        done, failed = [
             # The suite wants a colon before the name of a model.
             [
                 name.removeprefix(f"{self._agent.name}__").replace("request.", "request:")
                 for name, state in steps
                 if state == wanted
             ]
-            for wanted in ("done", "begun")
+            for wanted in ("done", "failed")
         ]
-        return EngineRun(str(job_id), self._output, done, failed=begun)
+        return EngineRun(str(job_id), self._output, done, failed=failed)
 
 
 class TestAgents(DurableEngineSuite):

@@ -1,21 +1,24 @@
-"""The statements of durable jobs, with one typed function for each: store steps, read them, wait in them.
+"""The statements of a durable job's journal, with one typed function for each: store steps, read them, wait in them.
 
-Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does with its steps (worker/steps.py).
+Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does with its steps (worker/durable/).
 """
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
 
 from psycopg import AsyncConnection, Connection
 
+from supervisor.adapters.operation import Operation
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.worker import numbers, quoted, texts
+from supervisor.db.queries.worker import numbers, quoted
+from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import open_, seal
 
 
 class StoredStep(NamedTuple):
-    """One step that a job has begun. `value` is JSON text."""
+    """One step that a job has begun. Migrations 0017 and 0030 describe the fields, `journal_of` the last four."""
 
     name: str
     number: int
@@ -24,16 +27,29 @@ class StoredStep(NamedTuple):
     state: str
     value: str | None
     failures: int
+    origin: str | None = None
+    seen: int | None = None
+    again: str | None = None
+    left_s: float | None = None
+    ends: str | None = None
+    ago_s: float | None = None
+    last_error: str | None = None
 
 
 class StepNote(NamedTuple):
-    """What a run has to store about one of its steps. `id` and `token` name the run."""
+    """What a run has to store about one of its steps. `id` and `token` name the run.
+
+    Attributes:
+        error, ran_s: Of a try that has just ended. `ran_s` is None if the note is about none.
+        pause_s: For so long the step is not tried again.
+    """
 
     id: int
     token: int
     step: StoredStep
     error: str | None = None
-    ran_s: float = 0.0
+    ran_s: float | None = None
+    pause_s: float | None = None
 
 
 class Wait(NamedTuple):
@@ -43,18 +59,19 @@ class Wait(NamedTuple):
     number: int
     place: int
     kind: str
+    origin: str | None = None
+    signal: str | None = None
     until: datetime | None = None
     for_s: float | None = None
-    signal: str | None = None
-    jobs: tuple[int, ...] | None = None
 
 
 class WaitAnswer(NamedTuple):
-    """The answer: waiting, done, failed, or None if the run has lost its job. `jobs` are those of the step."""
+    """How a wait has ended (done or failed; None if it goes on), and how long ago. Or how long it may still take."""
 
-    state: str | None
+    ends: str | None
     value: str | None
-    jobs: list[int] | None
+    ago_s: float | None
+    left_s: float | None
 
 
 class EndOfJob(NamedTuple):
@@ -68,37 +85,43 @@ class EndOfJob(NamedTuple):
     attempts: int | None
 
 
-async def note_steps(conn: AsyncConnection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
+async def store_steps(conn: AsyncConnection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*. Return the indexes of those that were stored. The others are of runs that have lost their jobs."""
-    return _stored(await rows(conn, schema, "note_steps", **noted(session, notes)))
+    return _stored(await rows(conn, schema, "store_steps", **noted(session, notes)))
 
 
-def note_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
-    """Do what `note_steps` does, on a sync connection."""
-    return _stored(rows_sync(conn, schema, "note_steps", **noted(session, notes)))
+def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
+    """Do what `store_steps` does, on a sync connection."""
+    return _stored(rows_sync(conn, schema, "store_steps", **noted(session, notes)))
 
 
 def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
-    """The parameters of note_steps."""
+    """The parameters of store_steps."""
+    ids, tokens, steps, errors, ran_s, pauses_s = zip(*notes, strict=True)
+    names, uses, places, kinds, states, values, failures, origins, seens, agains, *_ = zip(*steps, strict=True)
     return {
         "session": session,
-        "ids": numbers(note.id for note in notes),
-        "claims": numbers(note.token for note in notes),
-        "names": quoted(note.step.name for note in notes),
-        "numbers": numbers(note.step.number for note in notes),
-        "places": numbers(note.step.place for note in notes),
-        "kinds": quoted(note.step.kind for note in notes),
-        "states": quoted(note.step.state for note in notes),
-        "vals": texts(stored_value(note.step) for note in notes),
-        "failures": numbers(note.step.failures for note in notes),
-        "errors": texts(note.error for note in notes),
-        "ran_s": numbers(note.ran_s for note in notes),
+        "ids": numbers(ids),
+        "claims": numbers(tokens),
+        "names": quoted(names),
+        "numbers": numbers(uses),
+        "places": numbers(places),
+        "kinds": f"{{{','.join(kinds)}}}",
+        "states": f"{{{','.join(states)}}}",
+        "vals": array(None if value is None else seal(value) for value in values),
+        "failures": numbers(failures),
+        "errors": _rare(errors),
+        "ran_s": numbers(ran_s),
+        "origins": array(origins),
+        "seens": numbers(seens),
+        "agains": _rare(agains),
+        "pauses_s": numbers(pauses_s),
     }
 
 
-def stored_value(step: StoredStep) -> str | None:
-    """The value of *step* as it is stored: encrypted if this process has keys."""
-    return None if step.value is None else seal(step.value)
+def _rare(values: Sequence[str | None]) -> str:
+    """An array of texts that are mostly missing. The server reads null beyond the end of an array."""
+    return array(values) if any(values) else "{}"
 
 
 T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
@@ -106,27 +129,45 @@ T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
 
 def readable(found: T) -> T:
     """Return what the database has answered, with its value decrypted. Raises CannotDecrypt."""
-    return found if found.value is None else found._replace(value=open_(found.value))
+    return found if found.value is None or (value := open_(found.value)) is found.value else found._replace(value=value)
 
 
 def _stored(found: Sequence[FetchedRow]) -> set[int]:
     return {row[0] - 1 for row in found}
 
 
-async def steps_of(conn: AsyncConnection[Any], schema: str, job_id: int) -> list[StoredStep]:
+def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     """The steps that a job has begun, in their order."""
-    return [readable(StoredStep(*row)) for row in await rows(conn, schema, "steps_of", id=job_id)]
+    return [readable(StoredStep(*row)) for row in (yield from ask(schema, "journal_of", id=job_id))]
 
 
-async def wait_step(
-    conn: AsyncConnection[Any], schema: str, session: int, job_id: int, token: int, wait: Wait
-) -> WaitAnswer:
-    """Let the run *job_id*, *token* wait, or learn that its wait is over. It may be sent again after a lost answer."""
-    [row] = await rows(conn, schema, "wait_step", **waiting(session, job_id, token, wait))
-    return readable(WaitAnswer(*row))
+def await_steps(
+    schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
+) -> Operation[list[WaitAnswer] | None]:
+    """Let a run wait in just these steps, and learn which are over. None if it has lost its job."""
+    found = yield from ask(
+        schema,
+        "await_steps",
+        session=session,
+        id=job_id,
+        claims=token,
+        names=quoted(wait.name for wait in waits),
+        numbers=numbers(wait.number for wait in waits),
+        places=numbers(wait.place for wait in waits),
+        kinds=quoted(wait.kind for wait in waits),
+        origins=array(wait.origin for wait in waits),
+        signals=array(wait.signal for wait in waits),
+        untils=array(None if wait.until is None else wait.until.isoformat() for wait in waits),
+        fors_s=numbers(wait.for_s for wait in waits),
+    )
+    return [readable(WaitAnswer(*row)) for row in found[1:]] if found else None
 
 
-def waiting(session: int, job_id: int, token: int, wait: Wait) -> dict[str, object]:
-    """The parameters of wait_step."""
-    given = wait._asdict() | {"jobs": None if wait.jobs is None else numbers(wait.jobs)}
-    return {"session": session, "id": job_id, "claims": token, **given}
+def start_afresh(
+    schema: str, session: int, job_id: int, token: int, payload: str, headers: Mapping[str, object]
+) -> Operation[bool | None]:
+    """Forget the steps of a run's job, and give it *payload* and further *headers*. None if it has lost its job."""
+    [row] = yield from ask(
+        schema, "start_afresh", session=session, id=job_id, claims=token, payload=payload, headers=json.dumps(headers)
+    )
+    return True if row[0] else None

@@ -1,19 +1,29 @@
--- note_steps: store steps that running jobs have begun or ended. See functions/057_steps.sql.
+-- store_steps: store what running jobs have begun, ended or seen. See functions/057_steps.sql.
 --
--- Params   session. Arrays of one length: ids, claims, names, numbers, places, kinds, states, vals, failures, errors, ran_s.
+-- Params   session. The others are arrays with one entry for each step.
 -- Returns  the positions in the arrays (from 1) that were stored. If one is missing, the run has lost its job.
-select * from {schema}.note_steps(
+select * from {schema}.store_steps(
     %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[],
-    %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[])
+    %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[],
+    %(origins)s::text[], %(seens)s::integer[], %(agains)s::text[], %(pauses_s)s::float8[])
 
 
--- steps_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
-select name, number, place, kind, state, value, failures from {schema}.steps_of(%(id)s)
+-- journal_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
+select name, number, place, kind, state, value, failures, origin, seen, again, left_s, ends, ago_s, last_error
+  from {schema}.journal_of(%(id)s)
 
 
--- wait_step: let a running job wait in a step, or learn that the wait is over. See functions/057_steps.sql.
-select state, value, jobs from {schema}.wait_step(
-    %(session)s, %(id)s, %(claims)s, %(name)s, %(number)s, %(place)s, %(kind)s, %(until)s::timestamptz, %(for_s)s, %(signal)s, %(jobs)s::bigint[])
+-- await_steps: say in which steps a running job waits, and learn which waits are over. See functions/057_steps.sql.
+--
+-- Returns  no row if the run has lost its job. Otherwise an empty row, and then one for each wait, in their order.
+select ends, value, ago_s, left_s from {schema}.await_steps(
+    %(session)s, %(id)s, %(claims)s, %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
+    %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[])
+ order by nth
+
+
+-- start_afresh: forget the steps of a running job, and give it new arguments. See functions/057_steps.sql.
+select {schema}.start_afresh(%(session)s, %(id)s, %(claims)s, %(payload)s::text, %(headers)s::text)
 
 
 -- gathered: how jobs have ended. One row per id, in any order. status is null if the record of a job is gone.

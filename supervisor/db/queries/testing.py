@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
-from supervisor.db.queries.steps import EndOfJob, StoredStep, WaitAnswer, noted, readable, stored_value, waiting
+from supervisor.db.queries.steps import EndOfJob, noted, readable
 from supervisor.db.queries.worker import EPOCH, ClaimedJob, Lane, SettledJob, finishing, numbers
 from supervisor.db.sending import array, ask, send
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation, Rows
-    from supervisor.db.queries.steps import StepNote, Wait
+    from supervisor.db.queries.steps import StepNote
     from supervisor.db.queries.worker import Ack, Settlement
 
 _LEASE_S: Final = 3600.0
@@ -50,7 +50,8 @@ update {schema}.job j
  where j.lease is null and j.run_at > clock_timestamp()
    and j.run_at <= clock_timestamp() + make_interval(secs => %s::float8)
    and (%s::text is null or j.queue = %s::text)
-   and not exists (select from {schema}.step s where s.job_id = j.id and s.state = 'waiting')
+   and not exists (select from {schema}.step s where s.job_id = j.id
+                      and (s.state = 'waiting' or s.state = 'begun' and s.until > clock_timestamp()))
 """
 
 _GATES_FORWARD: Final = """
@@ -59,7 +60,8 @@ with due as (
        set due_at = clock_timestamp()
      where g.gate between {parents_gate} and {rate_gate} and g.due_at > clock_timestamp()
        and g.due_at <= clock_timestamp() + make_interval(secs => %s::float8)
-       and not exists (select from {schema}.step s where s.job_id = g.job_id and s.state = 'waiting'))
+       and not exists (select from {schema}.step s where s.job_id = g.job_id
+                          and (s.state = 'waiting' or s.state = 'begun' and s.until > clock_timestamp())))
 update {schema}.gate_note n
    set at = clock_timestamp()
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
@@ -88,7 +90,7 @@ _NEXT_WAIT: Final = """
 select extract(epoch from min(s.until) - clock_timestamp())::float8
   from {schema}.step s
   join {schema}.job j on j.id = s.job_id
- where s.state = 'waiting' and s.until > clock_timestamp() and s.until < {schema}.parked_at()
+ where s.state in ('waiting', 'begun') and s.until > clock_timestamp() and s.until < {schema}.parked_at()
    and (%s::text is null or j.queue = %s::text)
 """
 
@@ -97,7 +99,8 @@ with moved as (
     update {schema}.step s
        set until = greatest(clock_timestamp(), s.until - make_interval(secs => %s::float8))
       from {schema}.job j
-     where j.id = s.job_id and s.state = 'waiting' and s.until > clock_timestamp() and s.until < {schema}.parked_at()
+     where j.id = s.job_id and s.state in ('waiting', 'begun')
+       and s.until > clock_timestamp() and s.until < {schema}.parked_at()
        and (%s::text is null or j.queue = %s::text)
     returning s.job_id, s.until),
 due as materialized (
@@ -280,23 +283,9 @@ def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: floa
     return bool(rows and rows[0][0])
 
 
-def note_step(schema: str, session: int, note: StepNote) -> Operation[bool]:
-    """Store one step. False if the session no longer holds the job."""
-    given = noted(session, [note]) | {"vals": array([stored_value(note.step)]), "errors": array([note.error])}
-    return bool((yield from ask(schema, "note_steps", **given)))
-
-
-def steps_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
-    """The steps that a job has begun, in their order."""
-    return [readable(StoredStep(*row)) for row in (yield from ask(schema, "steps_of", id=job_id))]
-
-
-def wait_step(schema: str, session: int, job_id: int, token: int, wait: Wait) -> Operation[WaitAnswer]:
-    """Let a run wait, or learn that its wait is over."""
-    given = waiting(session, job_id, token, wait)
-    given["until"] = None if wait.until is None else wait.until.isoformat()
-    [row] = yield from ask(schema, "wait_step", **given)
-    return readable(WaitAnswer(*row))
+def store_steps(schema: str, session: int, notes: Sequence[StepNote]) -> Operation[bool]:
+    """Store the notes of one run. False if the session no longer holds the job."""
+    return bool((yield from ask(schema, "store_steps", **noted(session, notes))))
 
 
 def gathered(schema: str, ids: Sequence[int]) -> Operation[list[EndOfJob]]:

@@ -25,7 +25,7 @@ from typing import Any, Final
 from supervisor.worker.durable.error_texts import FROM_TEXT, from_text
 from supervisor.worker.durable.stand_ins import NotKept, Refuse, not_kept, probing
 from supervisor.worker.durable.stored_classes import MADE_UP, blank, find_class, full_name, set_state, state_of
-from supervisor.worker.durable.stored_values import Full, Reader, Writer
+from supervisor.worker.durable.stored_values import Full, ValueReader, ValueWriter
 
 __all__ = ["MAX_BYTES", "decode", "encode", "from_text"]
 
@@ -103,7 +103,7 @@ def _digest(message: str) -> int:
 class _Encoder:
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._values = Writer(limit, self._place)
+        self._values = ValueWriter(limit, self._place)
         self._errors: list[tuple[BaseException, int]] = []  # each with its distance from the first
         self._places: dict[int, int] = {}
         self._distance = 0
@@ -222,7 +222,7 @@ class _Decoder:
         self._stored: list[dict[str, Any]] = stored["errors"]
         self._described: list[dict[str, Any]] = stored["classes"]
         self._refuse = refuse
-        self._values = Reader(refuse, self._blank)
+        self._values = ValueReader(refuse, self._blank)
         self._classes: dict[int, type] = {}
         self._errors: dict[int, BaseException] = {}
 
@@ -317,7 +317,7 @@ class _Decoder:
 
     def _validation(self, kind: Any, stored: dict[str, Any]) -> BaseException:
         title, stored_lines = stored["pydantic"]
-        lines, values = [], Reader(self._refuse, self._filled)  # the message quotes the errors of validators
+        lines, values = [], ValueReader(self._refuse, self._filled)  # the message quotes the errors of validators
         for name, where, given, context, custom in stored_lines:
             context = values.value(context)
             if custom is not None:

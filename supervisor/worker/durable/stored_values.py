@@ -77,7 +77,7 @@ class Full(BaseException):
     """The error as a whole needs more room or work than it may have."""
 
 
-class Writer:
+class ValueWriter:
     """Writes the values of one error and of those that it refers to.
 
     Args:
@@ -281,8 +281,8 @@ def _add_response(kept: Kept, response: Any) -> None:
             kept.calls = [("json", (), error)]
 
 
-class Reader:
-    """Reads what a Writer wrote. *error* returns the error that has a number."""
+class ValueReader:
+    """Reads what a ValueWriter wrote. *error* returns the error that has a number."""
 
     def __init__(self, refuse: Refuse, error: Callable[[int], BaseException]) -> None:
         self._refuse = refuse

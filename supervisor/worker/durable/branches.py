@@ -1,0 +1,204 @@
+"""The branches of a run: the handler itself, and the tasks and threads that it has started outside of steps.
+
+A branch is named after its parent, its function and an ordinal: `/charge_one#2/remind#1`. So it has the same name in
+each run, whatever the order in which the branches come to their steps.
+
+The workers of a pool are an exception. They take their items in an order that may differ between runs, so a worker may
+get the item of another one. Then the two exchange their `Lineage`, and each goes on with the stored steps of its item.
+
+Always true: no two branches of a run have the same lineage.
+
+Elsewhere: how branches are noticed (watch.py); whether one can go on by itself (rest.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sysconfig
+import threading
+from collections.abc import Callable, Mapping
+from concurrent.futures import Executor, Future
+from functools import lru_cache
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.call import Call, Timer
+    from supervisor.worker.durable.conductor import Conductor
+
+_LONGEST_NAME: Final = 120
+_LIBRARIES: Final = (
+    *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
+    str(Path(__file__).parents[2]) + os.sep,
+    "<frozen",
+)
+
+running: Final[dict[asyncio.Task[Any] | int, Branch]] = {}
+"""The branches of all runs in this process, by their task or the id of their thread."""
+
+
+def is_library(module: Mapping[str, Any], package: str) -> bool:
+    """Whether the module with these globals is installed code, and not of the application's *package*."""
+    return str(module.get("__name__")).partition(".")[0] != package and _is_installed(module.get("__file__", ""))
+
+
+@lru_cache(4096)
+def _is_installed(path: str | None) -> bool:
+    return path is None or path.startswith(_LIBRARIES) or "-packages" + os.sep in path
+
+
+def here() -> asyncio.Task[Any] | int:
+    """The caller's key in `running`."""
+    loop = asyncio._get_running_loop()
+    return (loop and asyncio.current_task(loop)) or threading.get_ident()
+
+
+class Alarm(NamedTuple):
+    """A timer of the application's code that the journal cannot take over. *at* is monotonic."""
+
+    at: float
+    handle: asyncio.TimerHandle
+    is_sleep: bool
+
+    def is_set(self, now: float) -> bool:
+        """Whether it is still to go off."""
+        return self.at > now and not self.handle.cancelled()
+
+
+class Lineage:
+    """The name under which a branch stores its steps, and how often it has used each name of a step or a branch."""
+
+    __slots__ = ("calls", "name", "uses")
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.uses: dict[str, int] = {}
+        self.calls = 0
+
+    def use(self, name: str) -> int:
+        """Count a use of *name*, and return which one it is."""
+        turn = self.uses[name] = self.uses.get(name, 0) + 1
+        return turn
+
+
+class Branch:
+    """A task or a thread of a handler."""
+
+    awaits: Any = None
+    """The future for which its task is suspended."""
+    coroutine: Any = None
+    task: asyncio.Task[Any] | None = None
+    thread: int | None = None
+    pool: Executor | None = None
+    """The pool in which it runs, or waits for a thread."""
+    work: Future[Any] | None = None
+    """What that pool has returned for it."""
+    call: Call | None = None
+    """The call in which it waits, or whose function it runs."""
+    durable = False
+    """Whether it, or a branch that it has started, has asked for a step or a wait."""
+    strayed = False
+    """Whether it has awaited something unknown to the journal, since it last got an answer from there."""
+    background = False
+    """Whether it has been busy for so long that the run no longer waits for it to rest."""
+    is_stranger = False
+    """Whether it is only known while it is in a call."""
+    ended = False
+    began_at = ended_at = 0
+    """By the count of `Tree.moves`."""
+    last_place = 0
+    """The place of the latest step that it has asked for."""
+    keys: dict[str, str] | None = None
+    """The keys that it has taken for steps that come next, by their names."""
+
+    def __init__(self, tree: Tree, parent: Branch | None, lineage: Lineage, *, own: bool) -> None:
+        self.tree = tree
+        self.parent = parent
+        self.lineage = lineage
+        self.own = own
+        """Whether it belongs to the run: the application's code has started it, or it is durable."""
+
+    def becomes_durable(self) -> None:
+        """Note that it has asked for a step or a wait."""
+        self.background = False
+        branch: Branch | None = self
+        while branch is not None and not branch.durable:
+            branch.durable = branch.own = True
+            branch = branch.parent
+
+
+class Tree:
+    """The branches of one run. It is made for each run that has a `Job`, so it is small until a step is asked for.
+
+    Args:
+        package: The top package of the handler's module.
+    """
+
+    loop: asyncio.AbstractEventLoop | None = None
+    """The event loop of the handler, if that is async."""
+    root_key: asyncio.Task[Any] | int | None = None
+    """The task or the thread of the handler, once that has begun."""
+    conductor: Conductor | None = None
+    moves = 0
+    """Grows whenever a branch begins, goes on or ends."""
+    strayed = False
+    """Whether any branch has awaited something unknown to the journal."""
+    cancels = 0
+    """How many of its tasks were cancelled."""
+    over = False
+    """Whether the handler has ended."""
+
+    def __init__(self, package: str) -> None:
+        self.package = package
+        self.root = Branch(self, None, Lineage(""), own=True)
+        self.others: dict[Branch, None] = {}
+        """The other branches that have not ended."""
+        self.timers: dict[Timer, None] = {}
+        """The time limits that the handler has set, until the conductor takes them over."""
+        self.alarms: list[Alarm] = []
+        self.unawaited: dict[int, Any] = {}
+        """The coroutines of steps and waits that have not begun, by their ids (unawaited.py)."""
+        self.threads: set[Future[Any]] = set()
+        """What the functions of steps do in threads."""
+        self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
+
+    def spawn(self, parent: Branch, function: Callable[..., Any] | Any, *, own: bool) -> Branch:
+        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
+        label = "/" + str(getattr(function, "__name__", "")).replace(" ", "")
+        name = f"{parent.lineage.name}{label}#{parent.lineage.use(' ' + label)}"
+        if len(name) > _LONGEST_NAME:
+            name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
+        branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
+        self.others[branch] = None
+        branch.began_at = self.moves = self.moves + 1
+        return branch
+
+    def ended(self, branch: Branch) -> None:
+        """Note that *branch* has ended. Any thread may call this."""
+        branch.ended = True
+        branch.awaits = branch.coroutine = branch.work = None
+        if branch.durable:
+            self._spare[branch.lineage.name] = branch.lineage
+        self.others.pop(branch, None)
+        branch.ended_at = self.moves = self.moves + 1
+
+    @property
+    def alone(self) -> bool:
+        """Whether the handler has no other branch, apart from those of libraries."""
+        return not self.others or not any(branch.own or branch.pool for branch in list(self.others))
+
+    def holder(self, name: str) -> Branch | None:
+        """The living branch that has the lineage *name*."""
+        return next((one for one in (self.root, *list(self.others)) if one.lineage.name == name), None)
+
+    def exchange(self, branch: Branch, name: str) -> None:
+        """Give *branch* the lineage *name*. The branch that has it, had it or would get it takes that of *branch*."""
+        own = branch.lineage
+        if (other := self.holder(name)) is not None:
+            branch.lineage, other.lineage = other.lineage, own
+            return
+        spare = next((key for key, one in list(self._spare.items()) if one.name == name), name)
+        branch.lineage = self._spare.get(spare) or Lineage(name)
+        self._spare[spare] = own

@@ -1,0 +1,479 @@
+"""Decides what happens next in a run. Branches ask, and wait until it is their turn.
+
+    asked --an earlier run has seen its outcome--> due --its turn--> delivered
+          --else, once the run has caught up--> running or waiting --> ended --stored--> delivered
+
+One task does all this, one thing at a time, and lets the branches settle after each delivery. So they see the same
+events in the same order in every run. A handler without branches needs that task only to wait.
+
+Always true:
+
+* Nothing begins before the run has seen all that earlier runs have seen, and before all that it has seen is stored.
+* Nothing begins in a run that is halted, stopped, or may have lost its lease, whatever its handler catches.
+* A run is halted once. Steps that run go on and are stored. Then its branches are ended.
+* The job leaves its worker only when all branches rest, or when the worker drains.
+
+Elsewhere: matching and order (journal.py); a run that cannot catch up (stuck.py); the end of a run (ending.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from supervisor.errors import InvalidStep
+from supervisor.model.outcome import Outcome
+from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
+from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.call import BRANCH_END, CANCELLED, Call, Timer, Unsure
+from supervisor.worker.durable.journal import Journal
+from supervisor.worker.durable.notes import Notes
+from supervisor.worker.durable.origin import code_of
+from supervisor.worker.durable.patience import Patience
+from supervisor.worker.durable.pending import Pending
+from supervisor.worker.durable.store import Store, finish_on
+from supervisor.worker.durable.stuck import Stuck
+from supervisor.worker.durable.unwinding import Unwinding
+from supervisor.worker.durable.waits import Waits
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.steps import StoredStep
+    from supervisor.worker.durable.branches import Branch, Tree
+    from supervisor.worker.run import Run
+
+T = TypeVar("T")
+
+_IDLE_S: Final = (0.001, 0.05)
+_AT_ONCE: Final = Outcome("snoozed", None, 0.0)
+
+log = get_logger("worker")
+
+
+class Closed(Waiting):
+    """The handler has returned, and its other branches have ended or wait."""
+
+
+class Conductor:
+    """The calls of one run. Use it on the event loop; only `at_once` and `finish` are for threads too."""
+
+    journal: Journal
+    waits: Waits
+    loaded = False
+    halted: BaseException | None = None
+    """Why nothing begins any more. The run ends with it."""
+    closing = False
+    """Whether the handler has returned. Its other branches go on until they rest."""
+    cut = False
+    """Whether steps that run are cancelled too when the run is halted."""
+    task: asyncio.Task[None] | None = None
+    _poked: asyncio.Future[None] | None = None
+    _warned_at = 0
+    _clock = 0  # the `seen` of the latest delivery
+
+    def __init__(self, run: Run, tree: Tree, store: Store) -> None:
+        self.run = run
+        self.tree = tree
+        self.store = store
+        self.pending = Pending()
+        self.notes = Notes(run, store)
+        self.patience = Patience(run, tree)
+        self.unwinding = Unwinding(run, tree)
+        self._stuck = Stuck(self)
+        self.running: set[Call] = set()
+        self.outliving: set[asyncio.Future[Any]] = set()
+        """Functions of cancelled steps that go on in their threads."""
+        self.failed: list[Call] = []
+        """The calls whose errors the handler has got in this run."""
+        self.cancelled: list[Call] = []
+        self.unseen: list[Call] = []
+        """The calls whose outcomes came too late for this run."""
+        if run.job.token == 1:  # the first claim of a job: there is nothing to read
+            self._open([])
+
+    def _open(self, steps: Sequence[StoredStep]) -> None:
+        assert self.run.handler is not None
+        self.journal = Journal(self.tree, steps, code_of(self.run.handler.fn))
+        self.waits = Waits(self.run, self.store, self.journal, self.notes)
+        self.loaded = True
+        assert self.run.calls is not None
+        self.run.calls.replayed = bool(steps)
+
+    # ---- what branches call
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* where the conductor runs, while the calling thread waits."""
+        return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
+
+    @property
+    def quiet(self) -> bool:
+        """Whether nothing but the handler itself is under way."""
+        tree = self.tree
+        return self.task is None and self.loaded and self.halted is None and not tree.timers and tree.alone
+
+    def at_once(self, call: Call) -> bool:
+        """Deliver *call* or let it begin, if that needs no order and no statement. Otherwise `ask` for it."""
+        if not self.quiet or call.receiver is not self.tree.root or self.must_stop() or self.running:
+            return False
+        journal = self.journal
+        try:
+            if journal.claim(call) or (journal.wanted is not None and journal.match_any([call])):
+                step = call.stored
+                if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
+                    self.deliver(call)
+                return call.delivered
+            if call.waits or call.find_after is not None or journal.wanted is not None:
+                return False
+            if self.store.draining() or not self.store.holds():
+                return False
+            self._number(call)
+        except (Unsure, InvalidStep) as error:
+            self.halt(error)
+            return False
+        call.take_up(0.0)
+        self.running.add(call)
+        self.tree.root.call = call
+        return True
+
+    async def ask(self, *calls: Call) -> Call:
+        """Return one of *calls* when it is delivered, or when its function may run."""
+        self.pending.asked += calls
+        return await self._turn(*calls)
+
+    async def end(self, call: Call) -> None:
+        """The function of *call* has ended. Return when its outcome is stored, and it is its turn."""
+        if self.quiet and len(self.running) == 1:
+            if call.stored.seen is None:
+                self.journal.see(call)
+                self.notes.add(call)
+            try:
+                await self.notes.flush()
+            except asyncio.CancelledError:
+                self.cancel(call)
+                raise
+            except BaseException as error:
+                self.halt(error)
+            if self.halted is None:
+                self.running.discard(call)
+                self.deliver(call)
+                return
+        else:
+            self.pending.ended.append(call)
+        self.running.discard(call)
+        await self._turn(call)
+
+    async def pause(self, call: Call, seconds: float) -> None:
+        """A try of *call* has failed. Return when its function may run again, not before *seconds* have passed."""
+        self.running.discard(call)
+        self.waits.pause(call, seconds)
+        await self._turn(call)
+
+    async def stop_at(self, call: Call, why: BaseException, *, note: bool = False) -> None:
+        """Halt the run because of *call*, and with *note* store its state. This never returns."""
+        self.running.discard(call)
+        self.halt(why)
+        if note:
+            self.notes.add(call)
+        call.cancelled_at = self._clock  # nothing more is stored about it
+        await self._turn(call)
+
+    def orders_end_of(self, branch: Branch) -> bool:
+        """Whether the journal has to say when *branch* ends: another run might get there sooner or later."""
+        if not branch.own or self.halted is not None or self.tree.over or self.run.finished:
+            return False
+        if branch.task is None:
+            return branch.durable
+        return branch.strayed or not self.loaded or self.journal.has_end_of(branch)
+
+    async def branch_ends(self, branch: Branch) -> None:
+        """Return when it is the turn of *branch* to end."""
+        call = Call(branch, BRANCH_END, "branch")
+        call.turn, call.receiver, call.stray = 1, branch, branch.task is None or branch.strayed
+        try:
+            await self.ask(call)
+        finally:
+            branch.call = None
+
+    async def _turn(self, *calls: Call) -> Call:
+        future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
+        for call in calls:
+            call.future = future
+        receiver = calls[0].receiver
+        assert receiver is not None
+        receiver.call = calls[0]
+        self.unwinding.waits(receiver)
+        self.poke()
+        try:
+            return await future
+        except asyncio.CancelledError:
+            for call in calls:
+                self.cancel(call)
+            raise
+
+    async def give_up(self, call: Call) -> None:
+        """Do what `cancel` does, for a caller that may be in a thread."""
+        self.cancel(call)
+
+    def cancel(self, call: Call) -> None:
+        """The handler no longer waits for *call*."""
+        self.running.discard(call)
+        if call.cancelled_at is not None or (call.delivered and isinstance(call, Timer)) or self.tree.over:
+            return
+        call.cancelled_at, self.pending.stale = self._clock, True
+        if self.loaded:
+            self.waits.discard(call)
+        step = call.step
+        if step is None or call.kind == "branch":
+            pass
+        elif self.unwinding.begun or self.run.stop_reason is not None:  # the handler has not cancelled it
+            if call.ran_s is not None:
+                self.notes.add(call)
+        elif call.has_row or not call.waits:
+            self.cancelled.append(call)
+            if step.seen != CANCELLED or step.again is not None:
+                state = "woken" if call.waits and step.state != "done" else step.state
+                call.step = step._replace(state=state, seen=CANCELLED, again=None)
+                self.notes.add(call)
+        self.poke()
+
+    def halt(self, why: BaseException, leaves: Outcome | None = None) -> None:
+        """Let nothing begin any more. The run ends with *why*, and with the outcome *leaves* if that is Waiting."""
+        if self.halted is None:
+            self.halted = why.for_job(self.run.job) if isinstance(why, Unsure) else why
+            self.run.leaves = leaves
+
+    def must_stop(self) -> bool:
+        """Whether the run no longer has its job, or is about to lose it."""
+        run = self.run
+        if run.task is None and run.stop_reason is None and time.monotonic() >= run.deadline:
+            run.stop("timeout")  # in a test, no timer watches a plain handler
+        return run.stop_reason is not None or run.lost or run.finished
+
+    def poke(self) -> None:
+        """Something has happened."""
+        if self.task is None:
+            self.task = asyncio.Task(self._conduct())  # past the task factory: it is no branch
+        elif self._poked is not None and not self._poked.done():
+            self._poked.set_result(None)
+
+    # ---- the task
+
+    async def _conduct(self) -> None:
+        try:
+            while self._has_work():
+                await self.patience.settle()
+                try:
+                    acted = await self._act()
+                except (asyncio.CancelledError, GeneratorExit):
+                    raise
+                except BaseException as error:
+                    self.halt(error)
+                    acted = True
+                if acted:
+                    self.patience.moved()
+                elif self._has_work():
+                    await self._idle()
+        finally:
+            self.task = None
+
+    def _has_work(self) -> bool:
+        pending = self.pending
+        if self.halted is not None:
+            return bool(pending.ended or pending.fresh or self.notes or self.unwinding.is_needed)
+        if pending or self.notes or self.closing or self.tree.timers:
+            return True
+        return self.loaded and bool(self.waits or self.journal.has_due)
+
+    async def _idle(self) -> None:
+        least, most = _IDLE_S
+        seconds = min(most, max(least, self.patience.quiet_s / 4))
+        if self.halted is None and self.loaded and self.journal.wanted is None:
+            seconds = min(seconds, max(least, self.waits.next_at - time.monotonic()))
+        self._poked = asyncio.get_running_loop().create_future()
+        await asyncio.wait([self._poked], timeout=seconds)
+
+    async def _act(self) -> bool:
+        """Do the next thing. False if there is nothing to do at the moment."""
+        pending = self.pending
+        pending.tidy()
+        if self.halted is None and self.must_stop():
+            if not self.run.finished:
+                self.halt(asyncio.CancelledError(f"job {self.run.job.id} must stop"))
+            elif not self._after_the_end():
+                return False
+        if self.halted is not None:
+            return await self._wind_down(self.halted)
+        if not self.loaded:
+            self._open(await self.store.load(self.run))
+            return True
+        self._look_up()
+        if (call := self.journal.next_due() or (pending.fresh.popleft() if pending.fresh else None)) is not None:
+            return await self.hand(call)
+        return await (self.go_on() if self.journal.wanted is None else self._stuck.act())
+
+    def _after_the_end(self) -> bool:
+        """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
+        asked, self.pending.asked = self.pending.asked, []
+        for call in asked:
+            if call.is_action:
+                self.halt(InvalidStep(self.run.job.kind, call.name, "job.transaction() has ended the job before it"))
+            else:
+                self.deliver(call)
+        if self.closing:
+            self.halt(Closed())
+        return self.halted is not None
+
+    async def _wind_down(self, why: BaseException) -> bool:
+        pending = self.pending
+        late = [call for call in pending.ended if call.step is not None]
+        for call in late:
+            self.notes.add(call)
+        self.unseen += [*late, *pending.fresh]
+        pending.ended = []
+        pending.fresh.clear()
+        if self.notes:
+            await self.notes.flush()
+            return True
+        if self.unwinding.is_needed and (not self.running or self.cut or self.run.stop_reason is not None):
+            self.unwinding.cancel_all(why)
+        return False
+
+    def _look_up(self) -> None:
+        """Find the stored steps of the calls that have come."""
+        pending, timers = self.pending, self.tree.timers
+        asked, pending.asked = [*timers, *pending.asked], []
+        timers.clear()
+        for call in asked:
+            if call.cancelled_at is not None:
+                continue
+            if call.step is not None or self.journal.claim(call):
+                pending.sort(call, self.journal)
+            elif isinstance(call, Timer):
+                self.waits.add(call)
+            elif call.kind != "branch":
+                pending.loose.append(call)
+            elif call.stray:
+                pending.ended.append(call)
+            else:
+                self.deliver(call)
+
+    # ---- outcomes
+
+    def deliver(self, call: Call) -> None:
+        """Let the receiver of *call* go on with its outcome."""
+        call.delivered = True
+        if (step := call.step) is not None:
+            self._clock = step.seen or self._clock
+            if step.state == "failed":
+                self.failed.append(call)
+        if isinstance(call, Timer):
+            call.fire()
+            return
+        assert call.receiver is not None
+        call.receiver.strayed, call.receiver.call = False, None
+        for rival in call.rivals:
+            if rival is not call:
+                self.cancel(rival)
+        if call.future is not None and not call.future.done():
+            call.future.set_result(call)
+
+    async def hand(self, call: Call) -> bool:
+        """Deliver *call*. A thread gets the time to end."""
+        self.deliver(call)
+        if call.kind == "branch" and call.branch.task is None:
+            await self.patience.thread_ended(call.branch)
+        return True
+
+    async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:
+        """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
+        ended = [call for call in ended if call.cancelled_at is None]
+        for call in ended:
+            if call.step is None:
+                self.journal.begin(call)
+                call.ends("done", None, 0.0)
+            self.journal.see(call)
+            self.notes.add(call)
+        self.pending.fresh += ended
+        if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
+            await self.notes.flush()
+        for call in starting:
+            if call.future is not None and not call.future.done() and not self.must_stop():
+                self.running.add(call)
+                call.future.set_result(call)
+        return bool(ended or starting)
+
+    # ---- a run that has caught up
+
+    async def go_on(self, *, new: bool = True) -> bool:
+        """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
+        pending, waits = self.pending, self.waits
+        pending.ready += [*pending.tentative, *waits.pauses_over()]
+        pending.tentative = []
+        calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
+        runs = any(not call.waits for call in calls)
+        if self.store.draining() and (runs or (waits.paused and not self.running)):
+            return self._leave(_AT_ONCE)
+        starting: list[Call] = []
+        admits = bool(calls) and (not runs or self.store.holds())
+        if admits:
+            pending.ready, pending.loose = [], [] if new else pending.loose
+            starting = [call for call in calls if self._admit(call)]
+        over = await waits.over()
+        ended, pending.ended = pending.ended, []
+        if await self.order([*ended, *over], starting) or admits:
+            return True
+        if self.notes:
+            await self.notes.flush()
+            return True
+        return not (self.running or calls or pending.asked or pending.ended) and await self._rest()
+
+    def _admit(self, call: Call) -> bool:
+        """Let *call* begin. True if its function may run, once the notes are stored."""
+        if call.step is None:
+            self._number(call)
+        elif call.step.again == "answer":
+            raise call.unanswered(self.run.job, "the function ran, but what it returned could not be stored")
+        if call.waits:
+            self.waits.add(call)
+            return False
+        if (seconds := call.take_up(self.journal.read_at)) > 0:
+            self.waits.pause(call, seconds)
+            return False
+        # After a death, another branch might get the turn of this call, and so its key. Not if the call is stored.
+        if call.find_after is not None or call.branch is not self.tree.root or call.has_row:
+            self.notes.add(call)
+        return True
+
+    def _number(self, call: Call) -> None:
+        """Add *call* to the journal, if there is room."""
+        size = self.journal.size
+        if size >= WARN_STEPS:
+            remedy = "call job.restart(...) from time to time, or gather jobs that each do a part"
+            if size >= MAX_STEPS:
+                raise InvalidStep(self.run.job.kind, call.name, f"the job has {size} steps, the most: {remedy}")
+            if size // WARN_STEPS != self._warned_at // WARN_STEPS:
+                self._warned_at = size
+                log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
+        self.journal.begin(call)
+
+    async def _rest(self) -> bool:
+        """No step runs. If no branch can go on either, end the run."""
+        waits, closes = self.waits, self.closing and not self.waits.paused
+        if not (closes or self.pending.dropped or waits.are_long):
+            return False
+        if not self.patience.all_rest(sleeps=not closes, timers=not closes):
+            return self.store.draining() and bool(waits.open) and self._leave(_AT_ONCE)
+        if closes:
+            for call in [*waits.open, *waits.timers]:
+                self.cancel(call)
+            self.halt(Closed())
+        elif self.pending.dropped:
+            self.pending.revive()
+        elif await waits.hand_over():
+            self._leave(waits.outcome(self.patience.back_in_s))
+        return True
+
+    def _leave(self, outcome: Outcome) -> bool:
+        self.halt(Waiting(), outcome)
+        return True

@@ -1,0 +1,220 @@
+"""A step that calls a function: its tries, `find`, and what is stored about each.
+
+    may run --in doubt?--> find --found--> its value
+                             '--> the function --returns--> its value
+                                               --raises---> a pause and another try, or its error
+
+Always true: a function that has returned is never called again, even if its value cannot be stored, or its step was
+cancelled while it ran in a thread.
+
+Elsewhere: when it may run, and when the handler gets the outcome (conductor.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from supervisor.errors import InvalidStep
+from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
+from supervisor.model.outcome import InDoubt, Outcome, is_failure
+from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.steps import MAX_STEP_BYTES, Found, Waiting, inside_step
+from supervisor.runtime.causes import with_causes
+from supervisor.runtime.log import get_logger
+from supervisor.worker.durable import stored_errors
+from supervisor.worker.durable.call import Ask, Call, Procedure, Unsure
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.steps import WorkerSteps
+
+log = get_logger("worker")
+
+
+@dataclass(slots=True)
+class StepFunction:
+    """One step with a function. The fields from `function` on are the arguments of `Job.step`."""
+
+    steps: WorkerSteps
+    call: Call
+    form: Returned
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    find: Callable[..., Any] | None
+    attempts: int
+    backoff: Backoff | BackoffFunction | None
+
+    def procedure(self) -> Procedure:
+        """Return the step's value, or raise its error."""
+        call, conductor = self.call, self.steps.conductor
+        yield from self.steps.ask(call)
+        value = None
+        while not call.delivered:
+            value = yield from self._try()
+        if call.stored.state == "failed":
+            raise self.steps.error_of(call)
+        if value is not None:
+            return value
+        try:
+            return self.form.decode(call.stored.value or "null")
+        except Unstorable as error:
+            call.step = call.stored._replace(again="answer")
+            again = f"supervisor jobs retry {self.steps.run.job.id} --from {call.label!r}"
+            unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or run it again: {again}")
+            yield Ask(partial(conductor.stop_at, call, unfit, note=True))
+
+    def _try(self) -> Procedure:
+        """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
+        call, conductor = self.call, self.steps.conductor
+        if call.key is not None and call.key != (key := self.steps.key_of(call)):
+            yield from self._change_key(key)
+        began, finding = time.monotonic(), self.find is not None and call.in_doubt
+        try:
+            value = (yield Invocation(self, "find", self.find, began)) if self.find is not None and finding else None
+            if value is None:
+                finding, call.in_doubt = False, True
+                if conductor.must_stop():
+                    raise Waiting
+                value = yield Invocation(self, "step", self.function, began)
+            elif isinstance(value, Found):
+                value = value.value
+        except (Exception, SystemExit) as error:
+            raised = error
+        except GeneratorExit:
+            raise
+        except BaseException:
+            yield Ask(partial(conductor.give_up, call))
+            raise
+        else:
+            try:
+                value = self.returned(value, began)
+            except InvalidStep as unstorable:
+                yield Ask(partial(conductor.stop_at, call, unstorable, note=True))
+            yield Ask(partial(conductor.end, call))
+            return value
+        yield from self._failed(raised, began, finding=finding)
+        return None
+
+    def _change_key(self, key: str) -> Procedure:
+        """The branch took a key for the step before it was known which stored step that is."""
+        call = self.call
+        if not any(type(one) is str and one == call.key for one in self.args):
+            reason = (
+                "its key was taken before its branch had found its stored steps: call job.step_key() in its function"
+            )
+            yield Ask(partial(self.steps.conductor.stop_at, call, Unsure(call.stored, reason)))
+        self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
+        call.key = key
+
+    def returned(self, value: object, began: float) -> Any:
+        """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
+        call, ran_s = self.call, time.monotonic() - began
+        try:
+            text = self.form.encode(value, field="its value", max_bytes=MAX_STEP_BYTES)
+            value = self.form.decode(text)
+        except Unstorable as error:
+            reason = f"the function ran, but what it returned cannot be stored: {error}"
+            call.ends("begun", None, ran_s, reason)
+            call.step = call.stored._replace(again="answer")
+            raise call.unanswered(self.steps.run.job, reason) from error
+        call.ends("done", text, ran_s)
+        return value
+
+    def _failed(self, error: BaseException, began: float, *, finding: bool) -> Procedure:
+        call, conductor = self.call, self.steps.conductor
+        ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
+        call.step = call.stored._replace(failures=call.stored.failures + counts)
+        # The other side may still be working on a call that was not answered in time.
+        least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
+        if counts and (tried := call.stored.failures % self.attempts):
+            call.ends("begun", None, ran_s, text)
+            yield Ask(partial(conductor.pause, call, max(least_s, _wait_s(self.backoff, tried))))
+        elif finding or isinstance(error, InDoubt | InvalidStep):  # in memory, the handler would not get this error
+            call.ends("begun", None, ran_s, text if counts else None)
+            call.pause_s = least_s
+            yield Ask(partial(conductor.stop_at, call, error, note=True))
+        else:
+            call.ends("failed", stored_errors.encode(error), ran_s, text)
+            call.error, call.pause_s = error, least_s or None
+            yield Ask(partial(conductor.end, call))
+
+
+class Invocation(NamedTuple):
+    """Call the user's function for a step: *what* is "step", or "find" to learn whether it has happened."""
+
+    of: StepFunction
+    what: str
+    function: Callable[..., Any]
+    began: float
+
+    @contextmanager
+    def _inside(self) -> Iterator[None]:
+        call, steps, number = self.of.call, self.of.steps, self.of.call.stored.number
+        outer = inside_step.set(call)
+        try:
+            with steps.calls.of(call.name, self.of.function), steps.offers.traces.step(self.what, call.name, number):
+                yield
+        finally:
+            inside_step.reset(outer)
+
+    def in_thread(self) -> Any:
+        """Call it in the thread of its branch."""
+        with self._inside():
+            value = self.function(*self.of.args)
+            return self.of.steps.offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
+
+    async def on_loop(self) -> Any:
+        """Call it in the task of its branch. A plain function gets a thread."""
+        with self._inside():
+            if inspect.iscoroutinefunction(self.function):
+                return await self.function(*self.of.args)
+            work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
+            try:
+                value = await asyncio.shield(work)
+            except asyncio.CancelledError:
+                self.of.steps.conductor.outliving.add(work)
+                work.add_done_callback(self._outlived)
+                raise
+            return await value if inspect.isawaitable(value) else value
+
+    def _unless_ended(self) -> Any:
+        """Call it, unless its step was cancelled while it waited for a thread."""
+        if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
+            raise Waiting
+        return self.function(*self.of.args)
+
+    def _outlived(self, work: asyncio.Future[Any]) -> None:
+        """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
+        conductor = self.of.steps.conductor
+        conductor.outliving.discard(work)
+        if work.cancelled() or work.exception() is not None or self.what != "step":
+            return
+        if inspect.iscoroutine(value := work.result()):
+            value.close()
+            return
+        with suppress(InvalidStep):  # the step says so, and the run that needs the value stops at it
+            self.of.returned(value, self.began)
+        conductor.notes.add(self.of.call)
+        conductor.poke()
+
+
+def _timed_out(error: BaseException) -> bool:
+    return any("Timeout" in kind.__name__ for one in with_causes(error, members=True) for kind in type(one).__mro__)
+
+
+def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
+    """The wait after so many failures of a step."""
+    if backoff is not None and not isinstance(backoff, Backoff):
+        seconds, problem = evaluate(backoff, failures)
+        if seconds is not None:
+            return seconds
+        log.warning("backoff.refused", reason=problem, did="uses the usual wait")
+        backoff = None
+    return (backoff or Backoff()).varied(failures)

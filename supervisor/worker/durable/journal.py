@@ -1,0 +1,259 @@
+"""The stored steps of a job as one run reads them: which one belongs to which call, and whose turn it is.
+
+One count orders all that has happened in a job: `place` says when a step was asked for, `seen` when the handler got its
+outcome. A later run gets an outcome only when it has asked for all steps that were asked for before. So it passes
+through the same states.
+
+A call takes the stored step with its branch, name, turn and digest at once. Any other match is made only when the run
+is stuck (`match_loosely`), because until then the step's own call may still come.
+
+Always true: each stored step is given to one call at most. This module sends no statement, and waits for nothing.
+
+Elsewhere: origins (origin.py); steps that release 0.2.0 has stored (numbered.py); acting on all this (conductor.py).
+"""
+
+from __future__ import annotations
+
+import heapq
+import time
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+from itertools import pairwise
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.worker.durable.branches import Branch, Tree
+from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
+from supervisor.worker.durable.numbered import NumberedSteps
+from supervisor.worker.durable.origin import Origin, same_arguments
+
+
+class Entry:
+    """A stored step that has an origin."""
+
+    __slots__ = ("open", "origin", "step")
+
+    def __init__(self, step: StoredStep, origin: Origin) -> None:
+        self.step = step
+        self.origin = origin
+        self.open = True
+        """Whether no call has taken it."""
+
+    @property
+    def had_effect(self) -> bool:
+        """Whether it stands for something that the handler did, and not only for the order of events."""
+        step = self.step
+        return step.kind != "branch" and step.name != TIMER and not (step.seen == CANCELLED and step.state == "woken")
+
+
+class Journal:
+    """What earlier runs have stored, and what this one adds.
+
+    Args:
+        steps: In the order of their places.
+        code: The digest of the handler's code.
+    """
+
+    def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
+        self._tree = tree
+        self._code = code
+        self.read_at = time.monotonic()
+        self.size = len(steps)
+        self.count = max((max(step.place, step.seen or 0) for step in steps), default=0)
+        self.last_place = next((one.place for one in reversed(steps) if one.kind != "branch" and one.name != TIMER), 0)
+        """The place of the latest step that the handler has asked for."""
+        self._numbers: dict[str, int] = {}
+        for step in steps:
+            self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
+        self._entries = [Entry(step, Origin.read(step.origin)) for step in steps if step.origin is not None]
+        self._by_origin = {(one.origin.branch, one.step.name, one.origin.turn): one for one in self._entries}
+        self._first = 0  # no entry before this one is waited for
+        self._numbered = NumberedSteps(tree, steps) if len(self._entries) < len(steps) else None
+        self._due: list[tuple[int, int, Call]] = []
+        self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
+        self._displacing: set[tuple[str, str]] = set()
+
+    # ---- which step belongs to which call
+
+    def claim(self, call: Call) -> bool:
+        """Give *call* its stored step, if that is certain now. Raises Unsure."""
+        entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
+        if entry is None:
+            numbered = None if self._numbered is None else self._numbered.claim(call)
+            return numbered is not None and self._give(call, numbered)
+        return entry.open and entry.origin.digest == call.digest and self._take(call, entry)
+
+    def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
+        """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""
+        name, origin = entry.step.name, entry.origin
+        named = [call for call in loose if call.name == name and call.step is None]
+        own = next((one for one in named if (one.lineage.name, one.turn) == (origin.branch, origin.turn)), None)
+        if own is not None and self._has_name_alone(own, named):
+            return self._displace(own, entry)
+        if (equal := next((call for call in named if call.digest == origin.digest), None)) is not None:
+            self._exchange(equal, origin, loose)
+            return self._take(equal, entry)
+        if own is not None and not same_arguments(own.digest, origin.digest):
+            raise Unsure(
+                entry.step,
+                "several branches use this name, and one of them now passes other arguments than before, so it is "
+                "unknown which stored step is whose. Make what changes, such as a time or a random value, inside of a "
+                "step; or give each branch a name of its own",
+            )
+        return own is not None and self._take(own, entry)
+
+    def match_any(self, loose: list[Call]) -> bool:
+        """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
+        for call in loose:
+            own = self._by_origin.get((call.lineage.name, call.name, call.turn))
+            for entry in [own] if own is not None and own.open else self._by_digest.get((call.name, call.digest), ()):
+                if entry.open and self.match_loosely(loose, entry):
+                    return True
+        return False
+
+    @cached_property
+    def _by_digest(self) -> dict[tuple[str, str], list[Entry]]:
+        found: dict[tuple[str, str], list[Entry]] = {}
+        for one in self._entries:
+            found.setdefault((one.step.name, one.origin.digest), []).append(one)
+        return found
+
+    @cached_property
+    def _users(self) -> Counter[str]:
+        """How many branches have used each name."""
+        return Counter(name for name, _ in {(one.step.name, one.origin.branch) for one in self._entries})
+
+    def has_end_of(self, branch: Branch) -> bool:
+        """Whether it is stored when *branch* ended."""
+        return (branch.lineage.name, BRANCH_END, 1) in self._by_origin
+
+    def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
+        """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
+        return self._users[call.name] == 1 and all(one.lineage is call.lineage for one in named)
+
+    def _displace(self, call: Call, entry: Entry) -> bool:
+        self._displaced.add((call.name, entry.origin.digest))
+        self._displacing.add((call.name, call.digest))
+        if (call.name, entry.origin.digest) in self._displacing or (call.name, call.digest) in self._displaced:
+            raise _reordered(entry.step)
+        return self._take(call, entry)
+
+    def _exchange(self, call: Call, origin: Origin, loose: list[Call]) -> None:
+        """The branch of *call* has the item that another one had before: let it go on as that one."""
+        if not origin.branch or call.lineage.name in ("", origin.branch):
+            return
+        both = (call.branch, self._tree.holder(origin.branch))
+        moved = [one for one in loose if one.step is None and one.branch in both and one.lineage is one.branch.lineage]
+        for one in moved:
+            one.uncount()
+        self._tree.exchange(call.branch, origin.branch)
+        for one in moved:
+            one.count()
+
+    def _take(self, call: Call, entry: Entry) -> bool:
+        entry.open = False
+        return self._give(call, entry.step)
+
+    def _give(self, call: Call, step: StoredStep) -> bool:
+        if step.kind != call.kind:
+            raise Unsure(
+                step, f"it is stored as another sort of step ({step.kind}, now {call.kind}): rename the new one"
+            )
+        call.step, call.has_row = step, True
+        if call.is_action:
+            call.branch.last_place = max(call.branch.last_place, step.place)
+        return True
+
+    def begin(self, call: Call) -> None:
+        """Make *call* a new step. Raises Unsure."""
+        name, lineage = call.name, call.lineage
+        if (name, call.digest) in self._displaced:
+            raise _reordered(StoredStep(name, 1, 0, call.kind, "begun", None, 0))
+        while (lineage.name, name, call.turn) in self._by_origin:  # another branch has that step, and so its key
+            call.turn = lineage.use(name)
+        number = None if self._numbered is None else self._numbered.free_number(call)
+        number = number or self._numbers.get(name, 0) + 1
+        self._numbers[name] = max(number, self._numbers.get(name, 0))
+        self.size += 1
+        self.next_count()
+        if call.is_action:
+            self.last_place = call.branch.last_place = self.count
+        origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
+        call.step = StoredStep(name, number, self.count, call.kind, "begun", None, 0, origin)
+
+    # ---- whose turn it is
+
+    @property
+    def wanted(self) -> Entry | None:
+        """The first stored step that this run has not asked for yet. None if it has caught up with earlier runs."""
+        entries = self._entries
+        while self._first < len(entries) and not entries[self._first].open:
+            self._first += 1
+        return entries[self._first] if self._first < len(entries) else None
+
+    def first_left_out(self) -> StoredStep | None:
+        """The first step with an effect that this run has not asked for."""
+        left = (one for one in self._entries[self._first :] if one.open and one.had_effect)
+        return next((one.step for one in left if one.step.seen != CANCELLED), None)
+
+    def pass_over(self) -> None:
+        """Wait no longer for `wanted`. A call may still take it."""
+        self._first += 1
+
+    def next_count(self) -> int:
+        """Take the next place in the order of events."""
+        self.count += 1
+        return self.count
+
+    def see(self, call: Call) -> None:
+        """Give the outcome of *call* the next place in the order in which the handler sees outcomes."""
+        step = call.stored
+        again = None if step.again == "next" else step.again
+        call.step = StoredStep(*step[:8], self.next_count(), again)
+
+    def line_up(self, call: Call) -> None:
+        """Let *call*, which has its outcome, wait for its turn."""
+        heapq.heappush(self._due, (call.stored.seen or call.stored.place, id(call), call))
+
+    def next_due(self, *, any_: bool = False) -> Call | None:
+        """Remove and return the call whose turn it is. With *any_*, even if the run has skipped a step before it."""
+        while self._due:
+            seen, _, call = self._due[0]
+            if call.cancelled_at is None and not any_ and (wanted := self.wanted) and wanted.step.place < seen:
+                return None
+            heapq.heappop(self._due)
+            if call.cancelled_at is None:
+                return call
+        return None
+
+    @property
+    def is_someones_turn(self) -> bool:
+        """Whether `next_due` may have a call."""
+        return bool(self._due) and ((wanted := self.wanted) is None or wanted.step.place >= self._due[0][0])
+
+    @property
+    def has_due(self) -> bool:
+        """Whether any call waits for its turn."""
+        return bool(self._due)
+
+    @property
+    def must_repeat(self) -> bool:
+        """Whether this run has to come to each stored step.
+
+        It need not if the code has changed. Nor if all steps came one after the other and returned values: then the
+        journal has given the handler just what it had before, and only its own code can have chosen another way.
+        """
+        if any(one.origin.code != self._code for one in self._entries):
+            return False
+        steps = [one.step for one in self._entries]
+        if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):
+            return True
+        return any(one.seen is None or one.seen > after.place for one, after in pairwise(steps))
+
+
+def _reordered(step: StoredStep) -> Unsure:
+    return Unsure(
+        step,
+        f"the uses of {label_of(step._replace(number=1))!r} come with their arguments in another order than before. "
+        "Loop over something with a fixed order: sort a set, and read a list that may change inside of a step",
+    )

@@ -1,0 +1,75 @@
+"""Steps that release 0.2.0 has stored. They have no origin: the uses of a name are numbered as they were reached.
+
+Always true: such a step is given to the call with its number only if that order cannot have changed, or if it makes no
+difference. Otherwise the job stops.
+
+Elsewhere: all other steps (journal.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.worker.durable.branches import Branch, Tree
+from supervisor.worker.durable.call import Call, Unsure
+
+
+class NumberedSteps:
+    """The steps without an origin, among all *steps* of a job."""
+
+    def __init__(self, tree: Tree, steps: Sequence[StoredStep]) -> None:
+        self._tree = tree
+        self._taken = {(step.name, step.number) for step in steps}
+        self._by_name: dict[str, dict[int, StoredStep]] = {}
+        for step in steps:
+            if step.origin is None:
+                self._by_name.setdefault(step.name, {})[step.number] = step
+        self._last_place = max(step.place for step in steps if step.origin is None)
+        self._numbers: dict[Call, int] = {}
+        self._uses: Counter[str] = Counter()
+        self._users: defaultdict[str, set[Branch]] = defaultdict(set)
+
+    def claim(self, call: Call) -> StoredStep | None:
+        """The step that has the number of *call*; None if there is none. Raises Unsure."""
+        steps = self._by_name.get(call.name)
+        if steps is None or call in self._numbers:
+            return None
+        users = self._users[call.name]
+        users.add(call.branch)
+        self._uses[call.name] += 1
+        number = self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.name]
+        step = steps.get(number)
+        if len(users) > 1 and not call.waits and self._races(call):
+            done = [one.value for one in steps.values() if one.state == "done"]
+            if step is None or step.state != "done" or len(set(done)) > 1:
+                raise Unsure(
+                    next(iter(steps.values())),
+                    "several branches use this name, and release 0.2.0 has not stored which use was whose",
+                )
+        if not self._tree.alone:
+            return step
+        if step is None and call.kind == "transaction" and number < max(steps):
+            raise Unsure(
+                steps[min(later for later in steps if later > number)],
+                "the use of this name before it was rolled back, and release 0.2.0 has not stored the error",
+            )
+        if step is not None and step.state == "begun" and step.failures and step.place < self._last_place:
+            call.handled = True  # the handler went on after the error
+            return step._replace(state="failed")
+        return step
+
+    def _races(self, call: Call) -> bool:
+        """Whether another branch may have come to the name of *call* before or after it, by chance."""
+        if call.lineage.calls == 1 and not self._tree.strayed and call.branch.task is not None:
+            return False  # tasks begin in the order in which they were made
+        others = self._users[call.name] - {call.branch}
+        return any(not one.ended or one.ended_at > call.branch.began_at for one in others)
+
+    def free_number(self, call: Call) -> int | None:
+        """The number of *call*, if a run that died has left it out."""
+        number = self._numbers.get(call)
+        if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.name]):
+            return None
+        return number

@@ -1,0 +1,186 @@
+"""What identifies a call in all runs of a job: its branch, its turn there, and a digest of its arguments.
+
+Always true: a digest is the same in every process for equal values. It never contains an address, and no text of an
+argument can be read from it.
+
+Elsewhere: the names of branches (branches.py); how a call finds its stored step (journal.py).
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache, partial
+from hashlib import blake2b
+from pathlib import PurePath
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from pydantic import BaseModel
+
+from supervisor.model.job import Job
+from supervisor.worker.durable.branches import is_library
+
+NO_DIGEST: Final = "-"
+
+_PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
+_PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
+_MOST_VALUES: Final = 5000
+_DEEPEST: Final = 8
+
+
+class Origin(NamedTuple):
+    """Who has asked for a step.
+
+    Attributes:
+        turn: Which use of the step's name this was in its branch, from 1.
+        digest: Of the arguments; after a dot, of what the function has bound, such as the variables of a lambda.
+        code: A digest of the handler's code at that time.
+        branch: The name of the branch. That of the handler itself is empty.
+    """
+
+    turn: int
+    digest: str
+    code: str
+    branch: str
+
+    def __str__(self) -> str:
+        return f"{self.turn} {self.digest} {self.code} {self.branch}"
+
+    @classmethod
+    def read(cls, text: str) -> Origin:
+        """Read what `str` has written."""
+        turn, digest, code, branch = text.split(" ", 3)
+        return cls(int(turn), digest, code, branch)
+
+
+def digest_of(
+    salt: int, args: tuple[Any, ...], function: Callable[..., Any] | None = None, key: str | None = None
+) -> str:
+    """The digest of a call of *function* with *args*.
+
+    Args:
+        salt: With another one, equal values give another digest.
+        key: The step's own key. It is left out, because it follows from the origin.
+    """
+    texts = [repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args)]
+    if function is not None and (bound := _bound(function)):
+        texts.append(_Writer().write(bound))
+    return ".".join([_hash(f"{salt} {text.replace(key, '') if key else text}") for text in texts])
+
+
+def same_arguments(one: str, other: str) -> bool:
+    """Whether two digests agree, apart from what their functions have bound."""
+    return one.partition(".")[0] == other.partition(".")[0]
+
+
+def _hash(text: str) -> str:
+    return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=6).hexdigest()
+
+
+def _bound(function: Callable[..., Any]) -> list[Any]:
+    """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
+    if isinstance(function, partial):
+        return [function.args, function.keywords, *_bound(function.func)]
+    if isinstance(function, MethodType):
+        return [function.__self__]
+    if not isinstance(function, FunctionType):
+        return [] if inspect.isroutine(function) or isinstance(function, type) else [function]
+    found = [*(function.__defaults__ or ())]
+    for cell in function.__closure__ or ():
+        try:
+            found.append(cell.cell_contents)
+        except ValueError:  # the variable has no value yet
+            continue
+    return [one for one in found if not isinstance(one, list | set | Job | FunctionType)]
+
+
+class _Writer:
+    """Writes values as text, up to a limit of size."""
+
+    def __init__(self) -> None:
+        self._left = _MOST_VALUES
+
+    def write(self, value: Any, depth: int = 0) -> str:
+        self._left -= 1
+        kind = type(value)
+        if kind in _PLAIN:
+            return repr(value)
+        if issubclass(kind, _PRINTABLE):
+            return str(value)
+        if self._left < 0 or depth > _DEEPEST or issubclass(kind, Job | BaseException | ModuleType):
+            return kind.__name__
+        inner = partial(self.write, depth=depth + 1)
+        if issubclass(kind, list | tuple):
+            return f"[{len(value)}:{','.join(inner(one) for one in value[: max(0, self._left)])}]"
+        if issubclass(kind, set | frozenset):
+            return f"{{{','.join(sorted(_Writer().write(one, depth + 1) for one in value))}}}"
+        if issubclass(kind, Mapping):
+            keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in list(value.items())), key=_first)
+            return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
+        if issubclass(kind, type | FunctionType):
+            return str(value.__qualname__)
+        return f"{kind.__name__}{inner(_attributes(value))}"
+
+
+def _first(pair: tuple[str, Any]) -> str:
+    return pair[0]
+
+
+def _attributes(value: Any) -> dict[str, Any]:
+    """What tells *value* from other objects of its class. No property is read: it might do anything."""
+    kind = type(value)
+    found = dict(_stored_attributes(value))
+    if issubclass(kind, BaseModel) or hasattr(kind, "__dataclass_fields__"):
+        return found
+    plain = {name: one for name, one in found.items() if issubclass(type(one), _PRINTABLE)}
+    return {"id": plain["id"]} if "id" in plain else plain
+
+
+def _stored_attributes(value: Any) -> Iterator[tuple[str, Any]]:
+    slots = [one for kind in type(value).__mro__ for one in vars(kind).values() if inspect.ismemberdescriptor(one)]
+    for name in ("__dict__", *(slot.__name__ for slot in slots if not slot.__name__.startswith("_"))):
+        try:
+            one = object.__getattribute__(value, name)
+        except AttributeError:
+            continue
+        if name == "__dict__":
+            yield from ((key, each) for key, each in list(one.items()) if not str(key).startswith("_"))
+        else:
+            yield name, one
+
+
+@lru_cache(1024)
+def code_of(handler: Callable[..., Any]) -> str:
+    """A digest of the code in the module of *handler*, and in the application's modules that this one uses."""
+    home = sys.modules.get(getattr(handler, "__module__", ""))
+    modules = {} if home is None else {home.__name__: home}
+    package = "" if home is None else home.__name__.partition(".")[0]
+    for one in list(vars(home).values()) if home is not None else ():
+        kind = type(one)
+        module = (
+            one if kind is ModuleType else sys.modules.get(one.__module__) if kind in (FunctionType, type) else None
+        )
+        if module is not None and not is_library(vars(module), package):
+            modules[module.__name__] = module
+    codes = [code for name in sorted(modules) for code in _codes_in(modules[name], name)]
+    own = getattr(inspect.unwrap(handler), "__code__", None)
+    return _hash("".join(map(_code_text, codes if own is None else [own, *codes])))[:6]
+
+
+def _codes_in(holder: Any, module: str, depth: int = 0) -> Iterator[CodeType]:
+    for one in list(vars(holder).values()):
+        if type(one) is FunctionType and one.__module__ == module:
+            yield getattr(inspect.unwrap(one), "__code__", one.__code__)
+        elif issubclass(type(one), type) and one.__module__ == module and not depth:
+            yield from _codes_in(one, module, depth + 1)
+
+
+def _code_text(code: CodeType) -> str:
+    constants = [_code_text(one) if isinstance(one, CodeType) else _Writer().write(one) for one in code.co_consts]
+    return f"{code.co_code.hex()}{code.co_names}{constants}"

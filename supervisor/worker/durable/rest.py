@@ -1,0 +1,202 @@
+"""Whether a branch rests: it cannot go on until the journal, or another branch of its run, lets it.
+
+A branch rests if it is in a step or a wait, or if it waits for other branches: for their end, or at a lock, an event or
+a queue. It is busy if it computes, sleeps, or waits for the network or for another job. Python does not say what a task
+or a thread waits for, so this reads it from the stack.
+
+Always true: whatever is not known to rest is busy. That mistake keeps a job in its worker for a while. The other one
+would leave a branch behind.
+
+Elsewhere: what follows when all branches rest (conductor.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+import sys
+import threading
+import traceback
+from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property
+from types import AsyncGeneratorType, FrameType, MethodType
+from typing import Any, Final
+
+from supervisor.worker.durable.branches import Branch, Tree, is_library
+
+_MEETINGS: Final = {
+    "asyncio.locks": ("",),
+    "asyncio.queues": ("",),
+    "asyncio.taskgroups": ("",),
+    "asyncio.tasks": ("_wait", "wait", "as_completed", "_AsCompletedIterator"),
+    "anyio": ("Event", "Lock", "Semaphore", "Condition", "TaskGroup", "TaskHandle", "MemoryObject", "UnreliableObject"),
+}
+"""Where tasks wait for each other: by module or package, how the names of these functions begin."""
+_AMONG_THEMSELVES: Final = ("pydantic_ai", "pydantic_graph")
+"""Libraries whose tasks meet only each other at such places. Others also wait there for the network."""
+_TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
+
+
+class BranchStates:
+    """The branches of a run at this moment. Use it on the event loop, without an `await` in between."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+        self._all = [one for one in (tree.root, *list(tree.others)) if not one.ended]
+
+    def busy(self) -> Iterator[Branch]:
+        """The branches that do not rest, apart from what libraries do in the background."""
+        for branch in self._all:
+            if not branch.background and not self.rests(branch) and (branch.own or _is_awaited(branch)):
+                yield branch
+
+    def rests(self, branch: Branch) -> bool:
+        """Whether *branch* rests."""
+        if branch.task is None:
+            return branch.call is not None or self._thread_rests(branch)
+        if branch.awaits is None or branch.awaits.done():
+            return False
+        return branch.call is not None or self._task_rests(branch)
+
+    def queued(self, branch: Branch) -> bool:
+        """Whether *branch* waits for its turn at a lock, a semaphore, a queue or a pool."""
+        if branch.call is not None:
+            return False
+        if branch.pool is not None and branch.thread is None:
+            return True
+        return any(frame.f_code.co_qualname in (*_TURNS, "Queue.get") for frame in self._stack(branch)[-3:])
+
+    def sleeps(self, branch: Branch) -> bool:
+        """Whether *branch* may be asleep. A thread does not show that, because `time.sleep` has no frame."""
+        stack = self._stack(branch)
+        if branch.task is None:
+            return branch.pool is None
+        return bool(stack) and stack[-1].f_code is asyncio.sleep.__code__
+
+    def where(self, branch: Branch) -> str:
+        """The line of the application's code at which *branch* is."""
+        stack = self._stack(branch)
+        own = [frame for frame in stack if not is_library(frame.f_globals, self._tree.package)] or stack
+        return f"{own[-1].f_code.co_filename}:{own[-1].f_lineno}" if own else branch.lineage.name
+
+    def _stack(self, branch: Branch) -> list[FrameType]:
+        """The frames of *branch*, the innermost last."""
+        if branch.task is not None:
+            return [frame for link in _chain(branch.coroutine) if (frame := _frame(link)) is not None]
+        innermost = self._frames.get(branch.thread or 0)
+        return [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
+
+    # ---- tasks
+
+    def _task_rests(self, branch: Branch) -> bool:
+        if self._of_the_run(branch.awaits):
+            return True
+        stack = self._stack(branch)
+        if not stack or not _is_meeting(stack[-1]):
+            return False
+        caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
+        if caller is not None and is_library(caller.f_globals, self._tree.package):
+            return str(caller.f_globals["__name__"]).partition(".")[0] in _AMONG_THEMSELVES
+        name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
+        if name in _TURNS:  # other jobs may share it
+            return id(local["self"]) in self._held
+        if name in ("_wait", "wait_for"):
+            waited = local["fs"] if name == "_wait" else [local["fut"]]
+            return all(one.done() or self._of_the_run(one) for one in waited)
+        return True
+
+    def _of_the_run(self, future: Any) -> bool:
+        """Whether only branches can complete *future*."""
+        if isinstance(future, asyncio.Task):
+            return future in self._tasks
+        if (children := getattr(future, "_children", None)) is not None:
+            open_ = [one for one in children if not one.done()]
+            return bool(open_) and all(self._of_the_run(one) for one in open_)
+        for callback, _ in getattr(future, "_callbacks", None) or ():
+            name = getattr(callback, "__qualname__", "")
+            if name.startswith("shield.") and (inner := inspect.getclosurevars(callback).nonlocals.get("inner")):
+                return not inner.done() and self._of_the_run(inner)
+            if name.startswith("_chain_future."):  # run_in_executor
+                work = inspect.getclosurevars(callback).nonlocals.get("source")
+                return any(one.work is work for one in self._all if one.pool is not None)
+        return False
+
+    @cached_property
+    def _tasks(self) -> set[asyncio.Task[Any]]:
+        return {one.task for one in self._all if one.task is not None}
+
+    @cached_property
+    def _held(self) -> set[int]:
+        """The ids of the objects in whose `async with` block a branch is."""
+        return {
+            id(one.__self__)
+            for branch in self._all
+            for link in _chain(branch.coroutine)
+            if (frame := _frame(link)) is not None and not _enters(link)
+            for one in (*gc.get_referents(link), *gc.get_referents(frame))
+            if type(one) is MethodType and one.__name__ == "__aexit__"
+        }
+
+    # ---- threads
+
+    def _thread_rests(self, branch: Branch) -> bool:
+        if branch.thread is None:  # it waits for a thread of its pool
+            taken = self._pools[branch.pool]
+            return branch.pool is not None and taken >= getattr(branch.pool, "_max_workers", taken + 1)
+        frame = self._frames.get(branch.thread)
+        if frame is None or frame.f_globals is not vars(threading):
+            return False
+        name, local = frame.f_code.co_qualname, frame.f_locals
+        if local.get("timeout") not in (None, -1):
+            return False
+        if name == "Condition.wait":
+            return local.get("waiter") in local["self"]._waiters  # one that is notified has left this list
+        return name in ("Thread.join", "Thread._wait_for_tstate_lock") and local["self"].ident in self._threads
+
+    @cached_property
+    def _frames(self) -> dict[int, FrameType]:
+        return sys._current_frames()
+
+    @cached_property
+    def _threads(self) -> set[int | None]:
+        return {one.thread for one in self._all}
+
+    @cached_property
+    def _pools(self) -> Counter[Any]:
+        return Counter(one.pool for one in self._all if one.thread is not None)
+
+
+def _is_awaited(branch: Branch) -> bool:
+    """Whether something waits for the end of *branch*, apart from the callback of watch.py."""
+    return branch.task is None or len(getattr(branch.task, "_callbacks", None) or ()) > 1
+
+
+def _is_meeting(frame: FrameType) -> bool:
+    module = str(frame.f_globals.get("__name__"))
+    starts = _MEETINGS.get(module) or _MEETINGS.get(module.partition(".")[0], ())
+    return frame.f_code.co_qualname.startswith(starts)
+
+
+def _enters(link: Any) -> bool:
+    """Whether *link* is just entering a block at a lock. Its `__aexit__` is on the stack already."""
+    inner = _frame(getattr(link, "cr_await", None))
+    return inner is not None and inner.f_code.co_name == "__aenter__" and _is_meeting(inner)
+
+
+def _chain(link: Any) -> Iterator[Any]:
+    """A suspended coroutine, the one that it awaits, and so on."""
+    while link is not None:
+        if type(link).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
+            link = next((one for one in gc.get_referents(link) if _frame(one) is not None), None)
+            continue
+        yield link
+        if isinstance(link, AsyncGeneratorType):
+            link = link.ag_await
+        else:
+            link = getattr(link, "cr_await", None) or getattr(link, "gi_yieldfrom", None)
+
+
+def _frame(link: Any) -> FrameType | None:
+    return getattr(link, "cr_frame", None) or getattr(link, "ag_frame", None) or getattr(link, "gi_frame", None)

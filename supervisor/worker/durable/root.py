@@ -1,0 +1,120 @@
+"""Calls a handler as the root of its branches, and ends its run by the rules of durable jobs if it has used a step.
+
+Always true: for a handler that asks for no step, this only notes its task or thread.
+
+Elsewhere: the rules (ending.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.worker.durable import ending
+from supervisor.worker.durable.branches import Tree, running
+from supervisor.worker.durable.steps import WorkerSteps
+from supervisor.worker.durable.watch import follow, watch
+
+if TYPE_CHECKING:
+    from supervisor.worker.job_services import Offers
+    from supervisor.worker.run import Run
+
+_making: Final = threading.Lock()
+
+
+class Root:
+    """The handler of one run."""
+
+    __slots__ = ("_offers", "_run", "_steps", "_tree")
+
+    def __init__(self, run: Run, offers: Offers) -> None:
+        self._run = run
+        self._offers = offers
+        self._steps: WorkerSteps | None = None
+        self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0])
+
+    @property
+    def steps(self) -> WorkerSteps:
+        """The steps of the run. Any thread may be the first to ask."""
+        if not self.is_durable:
+            with _making:
+                self._steps = self._steps or WorkerSteps(self._run, self._tree, self._offers)
+        assert self._steps is not None
+        return self._steps
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the handler has asked for a step."""
+        return self._steps is not None
+
+    async def awaited(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Await the *coroutine* of a handler in the current task."""
+        tree, root = self._tree, self._tree.root
+        loop = tree.loop = asyncio.get_running_loop()
+        watch(loop)
+        task = tree.root_key = root.task = asyncio.current_task(loop)
+        assert task is not None
+        root.coroutine, running[task] = coroutine, root
+        try:
+            try:
+                value = await follow(root, coroutine)
+                if tree.others and self._steps is None:
+                    await asyncio.sleep(0)  # a task that it has just made may ask for a step
+            except BaseException as error:
+                if self._steps is None or isinstance(error, GeneratorExit):
+                    raise
+                if (ends := await self._end(self._steps, error, task)) is error:
+                    raise
+            else:
+                if self._steps is None or ending.is_over(self._steps):
+                    return value
+                if (ends := await self._end(self._steps, None, task)) is None:
+                    return value
+            assert ends is not None
+            raise ends
+        finally:
+            tree.over, root.coroutine, root.task = True, None, None
+            del running[task]
+
+    async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
+        for _ in range(steps.conductor.unwinding.root_cancels):
+            task.uncancel()  # else a time limit of middleware would take them for its own
+        return await ending.end(steps, error)
+
+    def called(self, call: Callable[[], Any]) -> Any:
+        """Call a plain handler in the current thread. If that returns an awaitable, so does this."""
+        tree, root = self._tree, self._tree.root
+        watch(None)
+        key = tree.root_key = root.thread = threading.get_ident()
+        outer, running[key] = running.get(key), root
+        goes_on = False
+        try:
+            try:
+                value = call()
+            except BaseException as error:
+                if self._steps is None or isinstance(error, KeyboardInterrupt):
+                    raise
+                if (ends := self._steps.conductor.finish(ending.end(self._steps, error))) is error:
+                    raise
+            else:
+                if goes_on := inspect.isawaitable(value):
+                    return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
+                if self._steps is None or ending.is_over(self._steps):
+                    return value
+                if (ends := self._steps.conductor.finish(ending.end(self._steps, None))) is None:
+                    return value
+            assert ends is not None
+            raise ends
+        finally:
+            tree.over = not goes_on
+            if outer is None:
+                del running[key]
+            else:
+                running[key] = outer
+
+
+async def _awaiting(value: Awaitable[Any]) -> Any:
+    return await value

@@ -1,0 +1,115 @@
+"""A run whose branches all rest, although none has asked for the step that came next in an earlier run.
+
+The causes, in the order in which they are tried:
+
+    a call has that step's arguments, but another turn or branch    it takes the step
+    the step only ordered events                                     it is passed over
+    the step's branch waits for its turn at a lock or a pool         others go first
+    the handler had acted on an error that is about to be retried    it gets the error again
+    an older step has to run first                                   that one runs, and no new one
+    the code has changed                                             new steps run, and the stored one is ignored
+    anything else                                                    the job stops
+
+Always true: no new step begins before the last two lines, except behind a lock.
+
+Elsewhere: a run that has caught up (conductor.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.call import CANCELLED, Unsure
+from supervisor.worker.durable.rest import BranchStates
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.conductor import Conductor
+    from supervisor.worker.durable.journal import Entry
+
+log = get_logger("worker")
+
+
+class Stuck:
+    """Gets one run past the steps that it does not come to."""
+
+    def __init__(self, conductor: Conductor) -> None:
+        self._of = conductor
+        self._skips = False
+
+    async def act(self) -> bool:
+        """Do the next thing for a run that has not caught up. False if its branches need more time."""
+        of = self._of
+        pending, journal = of.pending, of.journal
+        if not of.patience.all_rest(sleeps=not of.closing, timers=bool(pending.dropped)):
+            # A time limit that no earlier run has reached fires only if the handler seems to hang.
+            return of.patience.is_out and await of.order(await of.waits.over(timers_only=True))
+        if self._match() or (wanted := journal.wanted) is None:
+            return True
+        if not wanted.had_effect:
+            journal.pass_over()
+            return True
+        if await self._release(actions=False):
+            return True
+        if not self._is_queued(wanted) and (acted := await self._explain(wanted)) is not None:
+            return acted
+        if (call := journal.next_due(any_=True)) is not None:
+            return await of.hand(call)
+        if journal.match_any(pending.loose):
+            pending.sort_loose(journal)
+            return True
+        return await of.go_on()
+
+    def _match(self) -> bool:
+        pending, journal = self._of.pending, self._of.journal
+        matched = False
+        while (wanted := journal.wanted) is not None and journal.match_loosely(pending.loose, wanted):
+            matched = True
+            pending.sort_loose(journal)
+            if journal.is_someones_turn:
+                break
+        return matched
+
+    async def _release(self, *, actions: bool) -> bool:
+        """Let the ends of branches that no earlier run has seen go ahead; with *actions* all such outcomes."""
+        pending = self._of.pending
+        chosen = [call for call in pending.ended if actions or not call.is_action]
+        pending.ended = [call for call in pending.ended if not actions and call.is_action]
+        return await self._of.order(chosen)
+
+    def _is_queued(self, wanted: Entry) -> bool:
+        """Whether the branch of *wanted*, or the one that is to start it, waits for its turn."""
+        tree, name = self._of.tree, wanted.origin.branch
+        while (owner := tree.holder(name)) is None and name:
+            name = name.rpartition("/")[0]
+        return owner is not None and BranchStates(tree).queued(owner)
+
+    async def _explain(self, wanted: Entry) -> bool | None:
+        """Try what may lead the handler to *wanted*. None if the run may go on without it. Raises Unsure."""
+        of = self._of
+        pending = of.pending
+        if (failed := min(pending.tentative, key=lambda call: call.stored.seen or 0, default=None)) is not None:
+            pending.tentative.remove(failed)
+            failed.handled, failed.step = True, failed.stored._replace(again=None)
+            of.notes.add(failed)
+            return await of.hand(failed)
+        if await self._release(actions=True):
+            return True
+        older = [*pending.ready, *of.running, *of.waits.paused]
+        if any(not call.waits and call.stored.place < wanted.step.place for call in older):
+            return await of.go_on(new=False)
+        if wanted.step.seen == CANCELLED:
+            of.journal.pass_over()
+            return True
+        if not self._skips:
+            self._skips = True
+            instead = f", but to {pending.loose[0].name!r}" if pending.loose else ""
+            reason = f"an earlier run began it, and this run does not come to it{instead}"
+            if of.journal.must_repeat:
+                raise Unsure(
+                    wanted.step,
+                    f"{reason}, although the code is the same. Whatever decides the handler's way has to come from a "
+                    "step: the time, random values, and what it reads from outside",
+                )
+            log.warning("step.skipped", step=wanted.step.name, reason=reason, did="goes on, as after a change of code")
+        return None

@@ -1,0 +1,198 @@
+"""A step whose effect is the handler's own writes: both commit together, so it happens exactly once.
+
+    an earlier run has committed it      the block is left at the first use of its connection; `value` is as stored
+    it was rolled back by an error       that error is raised again, before the block
+
+Always true: if it is unknown whether the commit went through, the run ends, and the next one reads the answer.
+
+Elsewhere: the connection of a block that is left (db/connections/committed_step.py); variables that such a block would
+have set (block_variables.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from functools import partial
+from types import FrameType, TracebackType
+from typing import TYPE_CHECKING, Any
+
+from supervisor.adapters.operation import sqlstate
+from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
+from supervisor.db.queries.steps import StepNote, store_steps, store_steps_sync
+from supervisor.errors import InvalidStep, LeaseLost
+from supervisor.model.outcome import InDoubt, Outcome, is_failure
+from supervisor.model.return_values import Unstorable
+from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
+from supervisor.worker.durable import stored_errors
+from supervisor.worker.durable.block_variables import stale_variable
+from supervisor.worker.durable.call import Ask, Call, Procedure
+from supervisor.worker.durable.forms import ANYTHING
+from supervisor.worker.transactions import HandlerTransaction
+
+if TYPE_CHECKING:
+    from supervisor.worker.durable.steps import WorkerSteps
+
+KEEP_VALUE = (
+    "Keep what the block reads in the step's value: tx = job.step_transaction(name), set tx.value in the block, and "
+    "read tx.value after it"
+)
+
+
+class WorkerStepTransaction(HandlerTransaction):
+    """See `Job.step_transaction`.
+
+    Attributes:
+        value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
+    """
+
+    def __init__(self, steps: WorkerSteps, call: Call) -> None:
+        super().__init__(steps.run, steps.offers.transactions)
+        self._steps = steps
+        self._call = call
+        self._used = False
+        self._began = 0.0
+        self._accepted = False
+        self.value: Any = None
+
+    async def __aenter__(self) -> Any:
+        frame = sys._getframe(1)
+        if not await self._steps.on_loop(self._next(), self._begin()):
+            self._skip(frame)
+            return AsyncCommittedConnection.make()
+        try:
+            return await super().__aenter__()
+        except BaseException as error:
+            await self._steps.on_loop(self._call, self._end(error))
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        if self._call.delivered:
+            return self._skipped(error)
+        try:
+            caught = await super().__aexit__(kind, error, trace)
+        except BaseException as refused:
+            await self._steps.on_loop(self._call, self._end(refused))
+            raise
+        await self._steps.on_loop(self._call, self._end(None if caught else error))
+        return caught
+
+    def __enter__(self) -> Any:
+        if not self._steps.in_thread(self._next(), self._begin()):
+            self._skip(sys._getframe(1))
+            return CommittedConnection.make()
+        try:
+            return super().__enter__()
+        except BaseException as error:
+            self._steps.in_thread(self._call, self._end(error))
+            raise
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        if self._call.delivered:
+            return self._skipped(error)
+        try:
+            caught = super().__exit__(kind, error, trace)
+        except BaseException as refused:
+            self._steps.in_thread(self._call, self._end(refused))
+            raise
+        self._steps.in_thread(self._call, self._end(None if caught else error))
+        return caught
+
+    def _next(self) -> Call:
+        """The call for the block that begins. Each use of this object is a step of its own."""
+        if self._used:
+            self._call = self._steps.new_call(self._call.name, "transaction")
+        self._used, self._accepted = True, False
+        return self._call
+
+    def _begin(self) -> Procedure:
+        """Return whether the block has to run."""
+        call = self._call
+        yield from self._steps.ask(call)
+        if call.delivered:
+            if call.stored.state == "failed":
+                raise self._steps.error_of(call)
+            return False
+        self._began = time.monotonic()
+        inside_step.set(call)
+        self._span = self._steps.offers.traces.step("transaction", call.name, call.stored.number)
+        self._span.__enter__()
+        return True
+
+    def _skip(self, frame: FrameType) -> None:
+        call = self._call
+        self._steps.skipped_block = call.label
+        self._read_value()
+        if call.stored.origin is not None and (name := stale_variable(frame)) is not None:
+            reason = f"its block sets {name!r}, which is read after it, but the block runs only once. {KEEP_VALUE}"
+            self._steps.refuse(call.label, reason)
+
+    def _skipped(self, error: BaseException | None) -> bool:
+        self._read_value()
+        return isinstance(error, AlreadyCommitted)
+
+    def _read_value(self) -> None:
+        self.value = ANYTHING.decode(self._call.stored.value or "null")
+
+    def _end(self, error: BaseException | None) -> Procedure:
+        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn."""
+        call, conductor = self._call, self._steps.conductor
+        self._span.__exit__(None, error, None)
+        inside_step.set(None)
+        ran_s = time.monotonic() - self._began
+        self._steps.calls.ended(call.name, None, self._began, error)
+        if self._accepted and error is not None and (sqlstate(error) or "08")[:2] in ("08", "57"):
+            if isinstance(error, asyncio.CancelledError):
+                conductor.halt(Waiting(), Outcome("snoozed", None, 0.0))
+            yield Ask(partial(conductor.stop_at, call, error))
+        elif isinstance(error, LeaseLost | InvalidStep | InDoubt):
+            yield Ask(partial(conductor.stop_at, call, error))
+        elif isinstance(error, Exception | SystemExit):
+            call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))
+            call.ends("failed", stored_errors.encode(error), ran_s, Outcome.failed(error).error)
+            call.error = error
+        elif error is not None:
+            if not isinstance(error, GeneratorExit):
+                yield Ask(partial(conductor.give_up, call))
+            return
+        elif self._accepted:
+            call.has_row = True
+            self._transactions.step_ended(self._run, "transaction", "done")
+        else:  # the handler has rolled it back on purpose, by psycopg.Rollback
+            call.ends("done", self._text(), ran_s)
+        yield Ask(partial(conductor.end, call))
+        if error is None:
+            self._read_value()
+
+    def _ended(self, accepted: bool) -> None:
+        self._accepted = accepted
+
+    async def _send_last(self) -> bool:
+        of = self._transactions
+        return bool(await store_steps(self._conn, of.schema, of.session(), [self._note()]))
+
+    def _send_last_sync(self) -> bool:
+        of = self._transactions
+        return bool(store_steps_sync(self._conn, of.schema, of.session(), [self._note()]))
+
+    def _text(self) -> str:
+        try:
+            return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES)
+        except Unstorable as error:
+            self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
+
+    def _note(self) -> StepNote:
+        call, conductor, job = self._call, self._steps.conductor, self._run.job
+        step = call.stored._replace(state="done", value=self._text())
+        if conductor.quiet:  # else another branch may be first
+            step = step._replace(seen=conductor.journal.next_count())
+        self._step = step
+        return StepNote(job.id, job.token, step, None, time.monotonic() - self._began, None)
+
+    def _committed(self) -> None:
+        self._call.step = self._step

@@ -1,0 +1,279 @@
+"""Notices the tasks, threads and timers that a handler starts.
+
+    the event loop's task factory              a task becomes a branch
+    the event loop's call_later or call_at     a time limit of asyncio becomes a Timer
+    ThreadPoolExecutor.submit, Thread.start    the work becomes a branch
+
+Python has no hooks for the last three, so these methods are wrapped, when the first handler with a `Job` runs.
+
+Always true: outside of such a handler each wrapper looks into one dict, and then does what it would do without this.
+What the function of a step starts is part of that step, and no branch.
+
+Elsewhere: the branches (branches.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine, Generator
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache, partial, wraps
+from types import FrameType, coroutine
+from typing import Any, Final, TypeVar
+
+from supervisor.model.steps import Waiting, inside_step
+from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, running
+from supervisor.worker.durable.call import Call, Timer
+
+T = TypeVar("T")
+
+_BETWEEN: Final = frozenset(
+    {"asyncio", "anyio", "concurrent", "contextlib", "threading", "sentry_sdk", "opentelemetry"}
+)
+"""Packages that start a task, a thread or a timer for their caller."""
+_LIMITS: Final = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout"})
+"""The functions by which asyncio ends a wait whose time has passed."""
+_WAKES: Final = "_set_result_unless_cancelled"
+"""The one by which it ends a sleep."""
+_MOST_ALARMS: Final = 64
+
+
+def watch(loop: asyncio.AbstractEventLoop | None) -> None:
+    """Watch threads from now on, and the tasks and timers of *loop*."""
+    _watch_threads()
+    if loop is None or type(factory := loop.get_task_factory()) is _Tasks:
+        return
+    loop.set_task_factory(_Tasks(factory))  # again, if the application has set a factory of its own since
+    name = "call_at" if isinstance(loop, asyncio.BaseEventLoop) else "call_later"  # the other one calls this one
+    if not isinstance(getattr(loop, name), _Timers):
+        setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
+
+
+def _starting() -> Branch | None:
+    """The branch that the caller is in, unless it is in a step."""
+    branch = running.get(here()) if running else None
+    return None if branch is None or branch.call is not None or branch.tree.over else branch
+
+
+def _by_application(branch: Branch) -> bool:
+    """Whether the application's code has called the wrapper that calls this."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _BETWEEN:
+        frame = frame.f_back
+    if frame is None or frame.f_globals is globals():  # the branch itself is a function of such a package
+        return branch.own
+    return not is_library(frame.f_globals, branch.tree.package)
+
+
+# ---- tasks
+
+
+class _Tasks:
+    """A task factory around the one that the loop had before."""
+
+    def __init__(self, before: Callable[..., Any] | None) -> None:
+        self._before = before
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
+        parent = _starting()
+        if parent is None or not asyncio.iscoroutine(coro):
+            return self._make(loop, coro, options)
+        branch = parent.tree.spawn(parent, coro, own=_by_application(parent))
+        branch.coroutine = coro
+        followed: Any = _as_branch(branch, coro)
+        followed.__qualname__ = getattr(coro, "__qualname__", "branch")
+        key = here()
+        del running[key]  # the earlier factory may be around another one of these
+        try:
+            task = branch.task = self._make(loop, followed, options)
+        except BaseException:
+            parent.tree.ended(branch)
+            raise
+        finally:
+            running[key] = parent
+        task.add_done_callback(partial(_task_ended, branch, coro))
+        return task
+
+    def _make(self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any]) -> asyncio.Task[Any]:
+        if self._before is None:
+            return asyncio.Task(coro, loop=loop, **options)
+        task: asyncio.Task[Any] = self._before(loop, coro, **options)
+        return task
+
+
+async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
+    key = here()
+    running[key] = branch
+    try:
+        try:
+            value = await follow(branch, coro)
+        except Exception:
+            await _in_turn(branch)
+            raise
+        await _in_turn(branch)
+        return value
+    finally:
+        del running[key]
+
+
+async def _in_turn(branch: Branch) -> None:
+    """Let the task of *branch* end at the same point of the journal in each run."""
+    conductor = branch.tree.conductor
+    if conductor is not None and conductor.orders_end_of(branch):
+        await follow(branch, conductor.branch_ends(branch))
+
+
+def _task_ended(branch: Branch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
+    tree = branch.tree
+    tree.cancels += task.cancelled()
+    tree.unawaited.pop(id(coro), None)
+    coro.close()  # a task that is cancelled at once has not begun it
+    tree.ended(branch)
+
+
+@coroutine
+def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+    """Await *coro* for *branch*, and note each time that it goes on, and what it awaits then."""
+    tree = branch.tree
+    go_on: Callable[[Any], Any] = coro.send
+    sent: Any = None
+    while True:
+        tree.moves += 1
+        branch.awaits = None
+        try:
+            awaits = branch.awaits = go_on(sent)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+        finally:
+            sent = None  # an error would refer to this frame
+        if awaits is not None and branch.call is None and not _are_tasks(awaits):
+            branch.strayed = tree.strayed = True
+        try:
+            go_on, sent = coro.send, (yield awaits)
+        except GeneratorExit:
+            coro.close()
+            raise
+        except BaseException as error:
+            go_on, sent = coro.throw, error
+
+
+def _are_tasks(future: Any) -> bool:
+    """Whether *future* is a task or gathers tasks. Their ends have a place in the journal themselves."""
+    return all(isinstance(one, asyncio.Task) for one in getattr(future, "_children", (future,)))
+
+
+# ---- timers
+
+
+class _Timers:
+    """Stands for `call_at` or `call_later` of an event loop. *zero* returns the argument that means "now"."""
+
+    def __init__(self, before: Callable[..., asyncio.TimerHandle], zero: Callable[[], float]) -> None:
+        self._before = before
+        self._zero = zero
+
+    def __call__(self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
+        branch = _starting()
+        if branch is None or not _by_application(branch):
+            return self._before(when, callback, *args, context=context)
+        tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
+        if getattr(callback, "__name__", "") in _LIMITS and callback.__module__.startswith("asyncio."):
+            timer = Timer(branch, now + seconds, seconds, partial(callback, *args), contextvars.copy_context())
+            timer.handle = self._before(when, timer.passed, context=context)
+            tree.timers[timer] = None
+            if tree.conductor is not None:
+                tree.conductor.poke()
+            return timer
+        handle = self._before(when, callback, *args, context=context)
+        tree.alarms.append(Alarm(now + seconds, handle, getattr(callback, "__name__", "") == _WAKES))
+        if len(tree.alarms) % _MOST_ALARMS == 0:
+            tree.alarms = [one for one in tree.alarms if one.is_set(now)]
+        return handle
+
+
+# ---- threads
+
+
+@cache
+def _watch_threads() -> None:
+    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
+    start = threading.Thread.start
+
+    @wraps(submit)
+    def watched_submit(pool: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+        if isinstance(step := inside_step.get(), Call):
+            future = submit(pool, _in_step, step, partial(function, *args, **options))
+            step.branch.tree.threads.add(future)
+            future.add_done_callback(step.branch.tree.threads.discard)
+            return future
+        if (parent := _starting()) is None:
+            return submit(pool, function, *args, **options)
+        branch = parent.tree.spawn(parent, function, own=_by_application(parent))
+        branch.pool = pool
+        try:
+            future = branch.work = submit(pool, _in_thread, branch, partial(function, *args, **options))
+        except BaseException:
+            parent.tree.ended(branch)
+            raise
+        future.add_done_callback(partial(_work_ended, branch))
+        return future
+
+    @wraps(start)
+    def watched_start(thread: threading.Thread) -> None:
+        parent = _starting()
+        if parent is None or sys._getframe(1).f_globals.get("__name__") == ThreadPoolExecutor.__module__:
+            return start(thread)
+        if not _by_application(parent):
+            return start(thread)
+        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), own=True)
+        thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
+        try:
+            return start(thread)
+        except BaseException:
+            del thread.run
+            parent.tree.ended(branch)
+            raise
+
+    ThreadPoolExecutor.submit = watched_submit  # type: ignore[assignment, method-assign]
+    threading.Thread.start = watched_start  # type: ignore[assignment, method-assign]
+
+
+def _in_step(step: Call, work: Callable[[], T]) -> T:
+    outer = inside_step.set(step)
+    try:
+        return work()
+    finally:
+        inside_step.reset(outer)
+
+
+def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
+    key = branch.thread = threading.get_ident()
+    running[key] = branch
+    try:
+        return work()
+    finally:
+        try:
+            conductor = branch.tree.conductor
+            if conductor is not None and conductor.orders_end_of(branch):
+                conductor.finish(conductor.branch_ends(branch))
+        finally:
+            del running[key]
+
+
+def _work_ended(branch: Branch, future: Future[Any]) -> None:
+    branch.tree.ended(branch)
+
+
+def _thread_runs(branch: Branch, thread: threading.Thread, run: Callable[[], None]) -> None:
+    try:
+        _in_thread(branch, run)
+    except (Waiting, asyncio.CancelledError):
+        pass  # the run ends, and Python would print this as the thread's error
+    finally:
+        del thread.run
+        branch.tree.ended(branch)
