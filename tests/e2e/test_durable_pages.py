@@ -34,6 +34,20 @@ with psycopg.connect(sys.argv[1]) as conn:
     print(conn.execute("select labels from shipment").fetchall())
     print(drain(conn, ahead=timedelta(days=14))[-1].status, conn.execute("select labels from shipment").fetchall())
 """
+SIGNED_LATE = """
+import sys
+from datetime import timedelta
+import psycopg
+from remind import sign
+from supervisor import signal
+from supervisor.testing import drain
+
+with psycopg.connect(sys.argv[1]) as conn:
+    sign.enqueue(conn, 7)
+    drain(conn, ahead=timedelta(days=5))
+    signal(conn, "signed:7")
+    print(drain(conn)[-1].status)
+"""
 
 
 def blocks(page: str, place: Path) -> dict[str, str]:
@@ -108,6 +122,13 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
     assert re.search(r"charge +done.*\n.* approval:7 +done.*\n.* ship +done", terminals.command(show_again))
     printed = [line for line in terminals.log.read_text().splitlines() if line.startswith("order")]
     assert printed == ["order 7: charged", "order 7: shipped, paid by payment-7"]
+
+
+def test_a_reminder_beside_a_wait(db, tmp_path):
+    blocks("durable.md", tmp_path)
+    script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]
+    done = warm.run(script, cwd=tmp_path, env=environment(tmp_path), text=True, timeout=60)
+    assert done.stdout.splitlines() == ["please sign contract 7"] * 2 + ["contract 7 is filed", "done"], done.stderr
 
 
 def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Terminals) -> None:

@@ -7,13 +7,16 @@
 Each run calls the handler from its first line. It first sees again what earlier runs have seen, in the same order.
 Only then does anything new begin.
 
-    steps.py, transaction.py   what a handler calls
-    call.py                    one such call
-    origin.py                  what identifies a call in all runs
-    branches.py, watch.py      the tasks, threads and timers of a handler, and how they are noticed
-    rest.py                    whether a branch can go on by itself
-    journal.py                 which stored step belongs to which call, and whose turn it is
-    conductor.py, waits.py     what happens next in a run, and when the job leaves its worker
-    ending.py                  the end of a run: nothing of it goes on, and what the next attempt tries again
-    store.py                   the database; stored_errors.py: errors as JSON; children.py: gathered jobs
+    root.py, ending.py             the start of a handler, and the end of its run
+    steps.py                       what a handler calls; function.py, transaction.py: the two steps with effects
+    call.py, origin.py             one such call, and what identifies it in all runs
+    branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed
+    rest.py, patience.py           whether a branch can go on by itself, and for how long that is waited for
+    journal.py, numbered.py        which stored step belongs to which call, and whose turn it is
+    conductor.py                   what happens next in a run; pending.py, waits.py, notes.py: what it keeps track of
+    stuck.py, unwinding.py         a run that does not come to a stored step, and one that is halted
+    unawaited.py, block_variables.py   two mistakes that would otherwise go unnoticed
+    store.py                       the database
+    children.py, children_store.py   gathered jobs
+    forms.py, stored_errors.py     values and errors as JSON
 """

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from supervisor.db.queries.steps import StoredStep
+from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import WAITS
 from supervisor.worker.durable.origin import NO_DIGEST
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
     from supervisor.worker.durable.branches import Branch
 
-TIMER: Final = "asyncio.timeout"
+TIMER: Final = TIMER_STEP
 """The name under which the time limits of asyncio are stored."""
 BRANCH_END: Final = "end of a branch"
 CANCELLED: Final = 0
