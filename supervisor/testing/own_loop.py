@@ -24,9 +24,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
-_LOOK_S: Final = 1.0
-"""Waits have a time limit, so that the thread does not seem to wait for another one of its handler."""
-
 
 class _Call(NamedTuple):
     call: Callable[[], Any]
@@ -111,7 +108,7 @@ class SideLoop:
             while not over.done():
                 if self._calls and (me == self._owner or self._owner not in self._waiting):
                     return self._calls.popleft()
-                self._changed.wait(_LOOK_S)
+                self._changed.wait()
             self._waiting.discard(me)
             self._changed.notify_all()
             return None

@@ -160,6 +160,8 @@ class Tree:
         self.alarms: list[Alarm] = []
         self.unawaited: dict[int, Any] = {}
         """The coroutines of steps and waits that have not begun, by their ids (unawaited.py)."""
+        self.asking: set[int] = set()
+        """The threads that wait for the conductor. They rest only once it has their call."""
         self.threads: set[Future[Any]] = set()
         """What the functions of steps do in threads."""
         self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch

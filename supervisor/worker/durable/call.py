@@ -166,6 +166,7 @@ class Timer(Call):
     """
 
     handle: asyncio.TimerHandle
+    _source_traceback = None  # asyncio's call_later reads it
 
     def __init__(self, branch: Branch, due: float, for_s: float, fire: Callable[[], Any], context: Context) -> None:
         super().__init__(branch, TIMER, "sleep")

@@ -19,6 +19,7 @@ Elsewhere: matching and order (journal.py); a run that cannot catch up (stuck.py
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -104,7 +105,11 @@ class Conductor:
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* where the conductor runs, while the calling thread waits."""
-        return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
+        self.tree.asking.add(me := threading.get_ident())
+        try:
+            return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
+        finally:
+            self.tree.asking.discard(me)
 
     @property
     def quiet(self) -> bool:

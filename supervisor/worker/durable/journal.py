@@ -25,7 +25,7 @@ from supervisor.db.queries.steps import StoredStep
 from supervisor.worker.durable.branches import Branch, Tree
 from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
-from supervisor.worker.durable.origin import Origin, same_arguments
+from supervisor.worker.durable.origin import Origin, likeness, tell_apart
 
 
 class Entry:
@@ -90,38 +90,49 @@ class Journal:
         own = next((one for one in named if (one.lineage.name, one.turn) == (origin.branch, origin.turn)), None)
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
-        if (equal := next((call for call in named if call.digest == origin.digest), None)) is not None:
-            self._exchange(equal, origin, loose)
-            return self._take(equal, entry)
-        if own is not None and not same_arguments(own.digest, origin.digest):
+        fitting = [one for one in named if one is own or tell_apart(one.digest, origin.digest)]
+        best = max(fitting, key=lambda one: (likeness(one.digest, origin.digest), one is own), default=None)
+        if best is None:
+            return False
+        if not likeness(best.digest, origin.digest):
             raise Unsure(
                 entry.step,
                 "several branches use this name, and one of them now passes other arguments than before, so it is "
                 "unknown which stored step is whose. Make what changes, such as a time or a random value, inside of a "
                 "step; or give each branch a name of its own",
             )
-        return own is not None and self._take(own, entry)
+        if best is not own:
+            self._exchange(best, origin, loose)
+        return self._take(best, entry)
 
     def match_any(self, loose: list[Call]) -> bool:
         """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
         for call in loose:
             own = self._by_origin.get((call.lineage.name, call.name, call.turn))
-            for entry in [own] if own is not None and own.open else self._by_digest.get((call.name, call.digest), ()):
+            for entry in (
+                [own]
+                if own is not None and own.open
+                else self._by_arguments.get(_arguments(call.name, call.digest), ())
+            ):
                 if entry.open and self.match_loosely(loose, entry):
                     return True
         return False
 
     @cached_property
-    def _by_digest(self) -> dict[tuple[str, str], list[Entry]]:
+    def _by_arguments(self) -> dict[tuple[str, str], list[Entry]]:
         found: dict[tuple[str, str], list[Entry]] = {}
         for one in self._entries:
-            found.setdefault((one.step.name, one.origin.digest), []).append(one)
+            found.setdefault(_arguments(one.step.name, one.origin.digest), []).append(one)
         return found
 
     @cached_property
     def _users(self) -> Counter[str]:
         """How many branches have used each name."""
         return Counter(name for name, _ in {(one.step.name, one.origin.branch) for one in self._entries})
+
+    def has_code_of(self, step: StoredStep) -> bool:
+        """Whether the handler's code is still that which has stored *step*."""
+        return step.origin is not None and Origin.read(step.origin).code == self._code
 
     def has_end_of(self, branch: Branch) -> bool:
         """Whether it is stored when *branch* ended."""
@@ -249,6 +260,10 @@ class Journal:
         if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):
             return True
         return any(one.seen is None or one.seen > after.place for one, after in pairwise(steps))
+
+
+def _arguments(name: str, digest: str) -> tuple[str, str]:
+    return name, digest.partition(".")[0]
 
 
 def _reordered(step: StoredStep) -> Unsure:

@@ -30,6 +30,7 @@ NO_DIGEST: Final = "-"
 
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
+_FIXED: Final = (*_PRINTABLE, tuple, frozenset)
 _MOST_VALUES: Final = 5000
 _DEEPEST: Final = 8
 
@@ -39,7 +40,8 @@ class Origin(NamedTuple):
 
     Attributes:
         turn: Which use of the step's name this was in its branch, from 1.
-        digest: Of the arguments; after a dot, of what the function has bound, such as the variables of a lambda.
+        digest: Three parts, with dots between them: of the arguments; of the immutable values that the function has
+            bound, such as the variables of a lambda; of the other ones. The later a part, the sooner it may differ.
         code: A digest of the handler's code at that time.
         branch: The name of the branch. That of the handler itself is empty.
     """
@@ -68,15 +70,23 @@ def digest_of(
         salt: With another one, equal values give another digest.
         key: The step's own key. It is left out, because it follows from the origin.
     """
-    texts = [repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args)]
+    texts = ["" if not args else repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args), "", ""]
     if function is not None and (bound := _bound(function)):
-        texts.append(_Writer().write(bound))
-    return ".".join([_hash(f"{salt} {text.replace(key, '') if key else text}") for text in texts])
+        for index, fixed in ((1, True), (2, False)):
+            chosen = [one for one in bound if issubclass(type(one), _FIXED) is fixed]
+            texts[index] = _Writer().write(chosen) if chosen else ""
+    return ".".join([text and _hash(f"{salt} {text.replace(key, '') if key else text}") for text in texts])
 
 
-def same_arguments(one: str, other: str) -> bool:
-    """Whether two digests agree, apart from what their functions have bound."""
-    return one.partition(".")[0] == other.partition(".")[0]
+def likeness(one: str, other: str) -> int:
+    """How many of the leading parts of two digests agree. 0: the arguments differ."""
+    pairs = list(zip(one.split("."), other.split("."), strict=False))
+    return next((index for index, (left, right) in enumerate(pairs) if left != right), len(pairs))
+
+
+def tell_apart(one: str, other: str) -> bool:
+    """Whether two digests agree in everything, or in something that calls with other items would not share."""
+    return one == other or any(one.split(".")[: likeness(one, other)])
 
 
 def _hash(text: str) -> str:
@@ -86,7 +96,7 @@ def _hash(text: str) -> str:
 def _bound(function: Callable[..., Any]) -> list[Any]:
     """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
     if isinstance(function, partial):
-        return [function.args, function.keywords, *_bound(function.func)]
+        return [*function.args, *function.keywords.values(), *_bound(function.func)]
     if isinstance(function, MethodType):
         return [function.__self__]
     if not isinstance(function, FunctionType):

@@ -146,7 +146,7 @@ class BranchStates:
             taken = self._pools[branch.pool]
             return branch.pool is not None and taken >= getattr(branch.pool, "_max_workers", taken + 1)
         frame = self._frames.get(branch.thread)
-        if frame is None or frame.f_globals is not vars(threading):
+        if frame is None or frame.f_globals is not vars(threading) or branch.thread in self._tree.asking:
             return False
         name, local = frame.f_code.co_qualname, frame.f_locals
         if local.get("timeout") not in (None, -1):

@@ -5,8 +5,8 @@
 
 Always true: if it is unknown whether the commit went through, the run ends, and the next one reads the answer.
 
-Elsewhere: the connection of a block that is left (db/connections/committed_step.py); variables that such a block would
-have set (block_variables.py).
+Elsewhere: the connection of a block that is left (db/connections/committed_step.py); what a run misses by that
+(skipped_block.py).
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.worker.durable import stored_errors
-from supervisor.worker.durable.block_variables import stale_variable
 from supervisor.worker.durable.call import Ask, Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
+from supervisor.worker.durable.skipped_block import has_jumped, stale_variable
 from supervisor.worker.transactions import HandlerTransaction
 
 if TYPE_CHECKING:
@@ -54,6 +54,7 @@ class WorkerStepTransaction(HandlerTransaction):
         self._used = False
         self._began = 0.0
         self._accepted = False
+        self._jumped = False
         self.value: Any = None
 
     async def __aenter__(self) -> Any:
@@ -72,6 +73,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
+        self._jumped = error is None and has_jumped(sys._getframe(1))
         try:
             caught = await super().__aexit__(kind, error, trace)
         except BaseException as refused:
@@ -95,6 +97,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
+        self._jumped = error is None and has_jumped(sys._getframe(1))
         try:
             caught = super().__exit__(kind, error, trace)
         except BaseException as refused:
@@ -128,8 +131,13 @@ class WorkerStepTransaction(HandlerTransaction):
         call = self._call
         self._steps.skipped_block = call.label
         self._read_value()
+        if call.stored.again == "stop" and self._steps.conductor.journal.has_code_of(call.stored):
+            reason = (
+                "its block was left by return, break or continue, but it runs only once: move that behind the block"
+            )
+            self._steps.refuse(call.label, f"{reason}. {KEEP_VALUE}")
         if call.stored.origin is not None and (name := stale_variable(frame)) is not None:
-            reason = f"its block sets {name!r}, which is read after it, but the block runs only once. {KEEP_VALUE}"
+            reason = f"its block changes {name!r}, which is read after it, but the block runs only once. {KEEP_VALUE}"
             self._steps.refuse(call.label, reason)
 
     def _skipped(self, error: BaseException | None) -> bool:
@@ -188,7 +196,7 @@ class WorkerStepTransaction(HandlerTransaction):
 
     def _note(self) -> StepNote:
         call, conductor, job = self._call, self._steps.conductor, self._run.job
-        step = call.stored._replace(state="done", value=self._text())
+        step = call.stored._replace(state="done", value=self._text(), again="stop" if self._jumped else None)
         if conductor.quiet:  # else another branch may be first
             step = step._replace(seen=conductor.journal.next_count())
         self._step = step

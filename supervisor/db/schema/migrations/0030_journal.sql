@@ -14,6 +14,7 @@ alter table {schema}.step
     --   retry     the same, but only after a retry by an operator, which turns this into next
     --   answer    its function has run, but the value cannot be stored or read: an operator has to give it
     --   answered  an operator has given its value, and may correct it
+    --   stop      the block of this transaction was left by a jump, which a run that skips the block would miss
     add column again text;
 
 -- branch: the end of a task or thread of the handler. It has no value, only its place in the order.

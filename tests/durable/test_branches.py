@@ -1,0 +1,427 @@
+"""Each task and thread has its own steps and keys, and a later run sees what the first one saw, in the same order."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from datetime import UTC, datetime
+
+import pytest
+
+from supervisor import Job
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+def turned(job, first, second):
+    """*first* in the job's first run, *second* in later ones."""
+    return first if job.token == 1 else second
+
+
+@pytest.mark.parametrize("how", ["gather", "group"])
+def test_branches_that_arrive_in_another_order_keep_their_values(stage, how):
+    async def bill(job: Job):
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            token = await job.step("token", lambda: stage.do("token", len(stage.effects)))
+            return await job.step("charge", stage.do, "charge", who, token)
+
+        both = [one("ann", turned(job, 0.03, 0)), one("bob", turned(job, 0, 0.03))]
+        if how == "gather":
+            receipts = await asyncio.gather(*both)
+        else:
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(each) for each in both]
+            receipts = [task.result() for task in tasks]
+        seen.append(receipts)
+        await job.sleep("rest", DAY)
+        return receipts
+
+    seen = []
+    assert stage.play(bill).result == seen[0] == seen[1]
+    assert len(stage.effects) == 4
+
+
+@pytest.mark.parametrize("key_is_argument", [False, True])
+def test_a_pool_whose_workers_get_other_items_does_each_once_with_its_own_key(stage, key_is_argument):
+    keys = {}
+
+    async def pool(job: Job):
+        items, results = iter(range(6)), {}
+
+        def charge(item, key=None):
+            keys.setdefault(item, set()).add(key or job.step_key())
+            return stage.do("charge", item)
+
+        async def worker(slow):
+            await asyncio.sleep(0.02 * slow)
+            for item in items:
+                key = [job.step_key("charge")] if key_is_argument else []
+                charged = await job.step("charge", charge, item, *key)
+                await job.sleep("pause", 60)
+                results[item] = [charged, await job.step("number", lambda: stage.do(len(stage.effects)))]
+                assert first.setdefault(item, results[item]) == results[item]
+                await asyncio.sleep(0.01 * ((slow + job.token) % 3))
+
+        await asyncio.gather(*(worker((number + job.token) % 3) for number in range(3)))
+        return [results[item][0] for item in range(6)]
+
+    first = {}
+    assert stage.play(pool).result == [f"charge {item}" for item in range(6)]
+    assert len(stage.effects) == 12
+    assert len(set().union(*keys.values())) == 6
+
+
+def test_steps_that_the_handler_starts_side_by_side_have_different_keys(stage):
+    async def bill(job: Job):
+        return await asyncio.gather(*(job.step("charge", lambda: job.step_key("charge")) for _ in range(3)))
+
+    assert len(set(stage.play(bill).result)) == 3
+
+
+def test_threads_keep_their_values_and_keys_and_wait_side_by_side(stage):
+    def bill(job: Job):
+        def one(who):
+            time.sleep(0.01 * ((who + job.token) % 3))
+            key = job.step("key", lambda: stage.do(job.step_key()))
+            assert first.setdefault(who, key) == key
+            job.sleep("rest", DAY * (who + 1))
+            return job.step("charge", stage.do, "charge", who)
+
+        with ThreadPoolExecutor(2) as pool:
+            return list(pool.map(one, range(4)))
+
+    first = {}
+    assert stage.play(bill).result == [f"charge {who}" for who in range(4)]
+    assert len(set(stage.effects)) == len(stage.effects) == 8
+
+
+def test_a_thread_beside_a_wait_goes_on(stage):
+    def order(job: Job):
+        def remind():
+            job.sleep("patience", DAY)
+            job.step("remind", stage.do, "remind")
+
+        thread = threading.Thread(target=remind)
+        thread.start()
+        answer = job.wait_for("approval")
+        thread.join()
+        return answer
+
+    assert stage.play(order).effects == ["remind"]
+    assert stage.signal("approval", "yes").result == "yes"
+
+
+def test_a_thread_of_an_async_handler_has_steps_too(stage):
+    async def order(job: Job):
+        def plain():
+            job.sleep("patience", DAY)
+            return job.step("remind", stage.do, "remind")
+
+        return await asyncio.gather(asyncio.to_thread(plain), job.wait_for("approval"))
+
+    assert stage.play(order).effects == ["remind"]
+    assert stage.signal("approval", "yes").result == ["remind", "yes"]
+
+
+# -- races -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("cancels", [True, False])
+def test_the_branch_that_came_first_comes_first_again(stage, cancels):
+    async def race(job: Job):
+        async def one(who, seconds):
+            await job.step("ask", stage.do, "ask", who)
+            await asyncio.sleep(seconds)
+            return who
+
+        tasks = [
+            asyncio.create_task(one("a", turned(job, 0, 0.05))),
+            asyncio.create_task(one("b", turned(job, 0.3, 0))),
+        ]
+        done, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in left if cancels else ():
+            task.cancel()
+        await job.sleep("rest", DAY)
+        return [task.result() for task in done]
+
+    assert stage.play(race).result == ["a"]
+
+
+def test_the_thread_that_came_first_comes_first_again(stage):
+    def race(job: Job):
+        def one(who, seconds):
+            job.step("ask", stage.do, "ask", who)
+            time.sleep(seconds)
+            return who
+
+        with ThreadPoolExecutor(2) as pool:
+            futures = [pool.submit(one, "a", turned(job, 0, 0.1)), pool.submit(one, "b", turned(job, 0.5, 0))]
+            done, _ = wait(futures, return_when=FIRST_COMPLETED)
+        job.sleep("rest", DAY)
+        return [future.result() for future in done]
+
+    assert stage.play(race).result == ["a"]
+
+
+@pytest.mark.parametrize("how", ["wait", "first", "plain"])
+def test_the_first_of_two_signals_wins_for_good(stage, how):
+    async def order(job: Job):
+        if how == "first":
+            winner = (await job.wait_for_first(["yes", "no"])).value
+        else:
+            tasks = [asyncio.ensure_future(job.wait_for(name)) for name in ("yes", "no")]
+            done, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            left.pop().cancel()
+            winner = done.pop().result()
+        return winner, await job.wait_for("end")
+
+    def plain(job: Job):
+        return job.wait_for_first(["yes", "no"]).value, job.wait_for("end")
+
+    stage.start(plain if how == "plain" else order).signal("no", "no").signal("yes", "yes")
+    assert stage.events == ["waiting", "waiting"], "a signal that has lost wakes nobody"
+    assert stage.signal("end", 1).result == ["no", 1]
+
+
+def test_of_two_signals_that_came_while_the_job_had_no_worker_the_earlier_one_wins(stage):
+    async def order(job: Job):
+        return (await job.wait_for_first(["yes", "no"], timeout=DAY)).name
+
+    stage.start(order).conn.execute("select supervisor.signal('no'), supervisor.signal('yes')")
+    assert stage.go().result == "no"
+
+
+def test_none_of_several_signals_comes_in_time(stage):
+    async def order(job: Job):
+        return (await job.wait_for_first(["yes", "no"], timeout=DAY)).name
+
+    assert "no signal 'yes or no' came in time" in stage.play(order).error("signal")
+    assert stage.signal("no").retry().result == "no"
+
+
+@pytest.mark.parametrize("how", ["timeout", "wait_for"])
+def test_a_time_limit_that_cancelled_a_step_does_so_again(stage, how):
+    async def slow():
+        stage.do("slow")
+        await asyncio.sleep(60)
+
+    async def order(job: Job):
+        try:
+            if how == "timeout":
+                async with asyncio.timeout(turned(job, 0.05, 3600)):
+                    await job.step("slow", slow)
+            else:
+                await asyncio.wait_for(job.step("slow", slow), turned(job, 0.05, 3600))
+        except TimeoutError:
+            await job.step("instead", stage.do, "instead")
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["slow", "instead"]
+
+
+@pytest.mark.parametrize(("sent", "result"), [(True, "yes"), (False, "too late")])
+def test_a_time_limit_counts_the_time_that_the_job_waits(stage, sent, result):
+    async def order(job: Job):
+        try:
+            async with asyncio.timeout(3 * DAY):
+                await job.sleep("first", DAY)
+                answer = await job.wait_for("approval")
+        except TimeoutError:
+            answer = "too late"
+        await job.sleep("rest", 10 * DAY)
+        return answer
+
+    stage.start(order).go(2 * DAY)
+    if sent:
+        stage.signal("approval", "yes")
+    assert stage.finish().result == result
+    assert stage.events == ["waiting"] * 3 + ["done"]
+
+
+# -- leaving ---------------------------------------------------------------------------------------
+
+
+def test_leaving_is_never_a_value_and_nothing_begins_or_commits_past_it(stage):
+    seen = []
+
+    async def order(job: Job):
+        try:
+            seen.append(await asyncio.gather(job.sleep("a", DAY), job.sleep("b", DAY), return_exceptions=True))
+        except BaseException:
+            for _ in range(2):
+                try:
+                    await job.step("cleanup", stage.do, "cleanup")
+                except BaseException:
+                    seen.append("refused")
+            async with job.transaction():
+                pass
+
+    stage.start(order)
+    assert (stage.events, stage.status, stage.effects, seen) == (["waiting"], "queued", [], ["refused"] * 2)
+    assert stage.finish().status == "done"
+    assert seen[-1] == [None, None]
+
+
+@pytest.mark.parametrize("meeting", ["event", "queue", "semaphore", "shield"])
+def test_branches_that_wait_for_each_other_let_the_job_leave(stage, meeting):
+    async def order(job: Job):
+        event, queue, turns = asyncio.Event(), asyncio.Queue(), asyncio.Semaphore(1)
+
+        async def first():
+            async with turns:
+                await asyncio.shield(job.wait_for("go")) if meeting == "shield" else await job.wait_for("go")
+            event.set()
+            queue.put_nowait(1)
+
+        async def second():
+            await {"queue": queue.get, "semaphore": turns.acquire}.get(meeting, event.wait)()
+            await job.step("after", stage.do, "after")
+
+        await asyncio.gather(first(), second())
+
+    assert stage.start(order).conn.execute("select run_at > now() + '1000 years' from supervisor.job").fetchone()[0]
+    assert (stage.signal("go").status, stage.effects) == ("done", ["after"])
+
+
+def test_a_branch_that_waits_for_a_lock_of_others_keeps_the_job(stage):
+    async def order(job: Job):
+        lock = asyncio.Lock()
+        await lock.acquire()
+        threading.Timer.__init__(timer, 0.1, asyncio.get_running_loop().call_soon_threadsafe, [lock.release])
+        await job.step("let another job have the lock", timer.start)
+
+        async def second():
+            async with lock:
+                await job.step("after", stage.do, "after")
+
+        await asyncio.gather(job.wait_for("go"), second())
+
+    timer = threading.Timer(0, print)
+    assert stage.start(order).effects == ["after"]
+
+
+def test_a_heartbeat_does_not_keep_the_job_for_ever(stage, monkeypatch):
+    monkeypatch.setattr("supervisor.worker.durable.patience.SHORT_S", 0.1)
+
+    async def order(job: Job):
+        async def beat():
+            while True:
+                await asyncio.sleep(0.01)
+
+        heart = asyncio.create_task(beat())
+        try:
+            return await job.wait_for("go")
+        finally:
+            heart.cancel()
+
+    assert stage.start(order).events == ["waiting"]
+    assert stage.ran[0].due_in_s < 3600, "it looks again"
+    assert stage.signal("go", 1).result == 1
+
+
+def test_a_task_that_is_left_behind_finishes_its_steps(stage):
+    async def order(job: Job):
+        async def later():
+            await job.step("one", stage.do, "one")
+            await asyncio.sleep(0.01)
+            await job.step("two", stage.do, "two")
+            await job.wait_for("never")
+
+        order.task = asyncio.create_task(later())
+
+    assert (stage.play(order).events, stage.effects) == (["done"], ["one", "two"])
+
+
+# -- what cannot be known --------------------------------------------------------------------------
+
+
+def test_arguments_may_differ_if_one_branch_uses_the_name(stage):
+    async def report(job: Job):
+        async def daily():
+            for _ in range(3):
+                await job.step("send", lambda *_: stage.do("sent"), datetime.now(UTC), job.token, object())
+                await job.sleep("a day", DAY)
+                await job.sleep("and a night", DAY)
+
+        await asyncio.gather(daily(), job.sleep("beside", 3 * DAY))
+
+    assert (stage.play(report).status, stage.effects) == ("done", ["sent"] * 3)
+
+
+def test_a_shared_name_with_other_arguments_stops_the_job_before_any_effect(stage):
+    async def bill(job: Job):
+        async def one(who):
+            await job.step("charge", lambda who, _: stage.do(who), who, job.token)
+
+        await asyncio.gather(one("ann"), one("bob"))
+        await job.sleep("rest", DAY)
+        await job.step("close", stage.do, "close")
+
+    assert "step 'charge' of kind" in stage.play(bill).error("step")
+    assert sorted(stage.effects) == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("later", ["ba", "cab", "bc"])
+def test_a_loop_over_another_order_stops_the_job_before_any_effect(stage, later):
+    async def bill(job: Job):
+        for who in turned(job, "ab", later):
+            await job.step("charge", stage.do, who)
+        await job.sleep("rest", DAY)
+
+    assert "in another order" in stage.play(bill).error("step")
+    assert stage.effects == ["a", "b"]
+
+
+def test_branches_that_are_started_in_another_order_find_their_steps(stage):
+    async def bill(job: Job):
+        async def one(who):
+            return who, await job.step("charge", stage.do, who), await job.step("number", lambda: len(stage.effects))
+
+        found = sorted(await asyncio.gather(*map(one, turned(job, "abc", "cab"))))
+        assert seen.setdefault("first", found) == found
+        await job.sleep("rest", DAY)
+
+    seen = {}
+    assert (stage.play(bill).status, sorted(stage.effects)) == ("done", ["a", "b", "c"])
+
+
+def test_a_handler_with_branches_that_takes_another_way_stops_before_any_effect(stage):
+    async def order(job: Job):
+        await asyncio.gather(job.step("a", stage.do, "a"), job.step("b", stage.do, "b"))
+        way = turned(job, "refund", "ship")
+        await job.step(way, stage.do, way)
+        await job.sleep("rest", DAY)
+
+    assert "step 'refund'" in stage.play(order).error("step")
+    assert "but to 'ship'" in stage.error("step")
+    assert sorted(stage.effects) == ["a", "b", "refund"]
+
+
+def test_after_a_change_of_code_steps_are_skipped_and_none_is_repeated(stage):
+    async def order(job: Job):
+        async def one(who):
+            await job.step(turned(job, "old", "new"), stage.do, turned(job, "old", "new"), who)
+            await job.step(f"charge {who}", lambda _: stage.do("charge", who), job.token)
+
+        await asyncio.gather(one("ann"), one("bob"))
+        await job.sleep("rest", DAY)
+
+    stage.start(order).conn.execute(
+        r"update supervisor.step set origin = regexp_replace(origin, '^(\S+ \S+) \S+', '\1 x')"
+    )
+    assert stage.finish().status == "done"
+    assert sorted(stage.effects) == [f"{what} {who}" for what in ("charge", "new", "old") for who in ("ann", "bob")]
+
+
+def test_no_argument_is_stored(stage):
+    async def order(job: Job):
+        await job.step("charge", lambda _: None, "swordfish")
+        await job.wait_for("go")
+
+    [(text,)] = stage.start(order).conn.execute("select string_agg(s::text, '') from supervisor.step s")
+    assert "charge" in text
+    assert "swordfish" not in text

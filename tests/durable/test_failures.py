@@ -1,0 +1,388 @@
+"""Errors of steps: what the handler has caught it sees again, and what has ended an attempt is tried again."""
+
+import asyncio
+import time
+from contextlib import suppress
+
+import psycopg
+import pytest
+
+from supervisor import InDoubt, Job, Snooze, Unavailable, answer_step
+from supervisor.errors import SignalTimeout
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+class NoCourier(Exception):
+    def __init__(self, why, *, code=7):
+        super().__init__(why)
+        self.code = code
+
+
+@pytest.mark.parametrize("error", [NoCourier, Unavailable, SystemExit])
+def test_a_caught_error_is_raised_again(stage, error):
+    ship = stage.failing(1, error)
+
+    async def order(job: Job):
+        try:
+            await job.step("ship", ship, "ship")
+        except error as caught:
+            await job.step("refund", stage.do, "refund")
+            await job.sleep("rest", DAY)
+            return repr(caught)
+        return "shipped"
+
+    assert stage.play(order).result == repr(error("not now"))
+    assert stage.effects == ["ship failed", "refund"]
+
+
+@pytest.mark.parametrize("how", ["plainly", "as another", "without a chain", "snooze"])
+def test_an_error_that_ends_the_attempt_is_tried_again(stage, how):
+    ship = stage.failing(2)
+
+    async def order(job: Job):
+        try:
+            return await job.step("ship", ship, "ship")
+        except ValueError as error:
+            if how == "plainly":
+                raise
+            if how == "as another":
+                raise RuntimeError("no") from error
+        raise Snooze(60) if how == "snooze" else RuntimeError("no")
+
+    assert stage.play(order).result == "ship"
+    assert stage.effects == ["ship failed"] * 2 + ["ship"]
+
+
+@pytest.mark.parametrize("where", ["here", "in a task", "in a group", "finally"])
+def test_a_handler_that_compensates_and_raises_never_takes_the_other_way(stage, where):
+    ship = stage.failing(1)
+
+    async def order(job: Job):
+        try:
+            if where == "in a group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(job.step("ship", ship, "ship"))
+            elif where == "in a task":
+                await asyncio.create_task(job.step("ship", ship, "ship"))
+            else:
+                await job.step("ship", ship, "ship")
+        except Exception:
+            if where != "finally":
+                await job.step("refund", stage.do, "refund")
+            raise
+        finally:
+            if where == "finally":
+                await job.step("refund", stage.do, "refund")
+
+    assert "acted on the error of step 'ship'" in stage.play(order).error("handled")
+    assert stage.retry().error("handled")
+    assert stage.effects == ["ship failed", "refund"]
+
+
+def test_a_compensation_that_fails_is_tried_again(stage):
+    ship, refund = stage.failing(1), stage.failing(2, OSError)
+
+    async def order(job: Job):
+        try:
+            await asyncio.gather(job.step("ship", ship, "ship"))
+        except ValueError:
+            return await job.step("refund", refund, "refund")
+
+    assert stage.play(order).result == "refund"
+    assert stage.effects == ["ship failed", "refund failed", "refund failed", "refund"]
+
+
+@pytest.mark.parametrize("how", ["gather", "collected", "group", "semaphore"])
+def test_one_failed_branch_is_tried_again_and_the_others_are_not(stage, how):
+    flaky = stage.failing(1)
+
+    async def slow(name):
+        await asyncio.sleep(0.03)
+        return stage.do(name)
+
+    async def order(job: Job):
+        turns = asyncio.Semaphore(1 if how == "semaphore" else 9)
+
+        async def one(name, function):
+            async with turns:
+                await job.step("first", function, name)
+            await job.step("second", stage.do, name, "again")
+
+        all_ = [one("a", flaky), one("b", slow), one("c", slow)]
+        if how == "group":
+            async with asyncio.TaskGroup() as group:
+                for each in all_:
+                    group.create_task(each)
+            return
+        for result in await asyncio.gather(*all_, return_exceptions=how != "gather"):
+            if result is not None:
+                raise result
+
+    assert stage.play(order).events == ["failed", "done"]
+    assert sorted(stage.effects) == ["a", "a again", "a failed", "b", "b again", "c", "c again"]
+
+
+def test_many_branches_that_fail_together_cost_one_attempt(stage):
+    flaky = stage.failing(20)
+
+    async def order(job: Job):
+        await asyncio.gather(*(job.step("send", flaky, number) for number in range(20)))
+
+    assert stage.play(order).events == ["failed", "done"]
+    assert len(stage.effects) == 40
+
+
+def test_a_timeout_that_was_handled_stays_after_a_retry(stage):
+    broken = [True]
+
+    async def order(job: Job):
+        try:
+            return await job.wait_for("approval", timeout=DAY)
+        except SignalTimeout:
+            await job.step("refund", stage.do, "refund")
+        if broken:
+            raise RuntimeError("a bug")
+        return "refunded"
+
+    stage.play(order).error("attempts")
+    broken.clear()
+    assert stage.signal("approval", "yes").retry().result == "refunded"
+
+
+def test_a_time_limit_that_ends_the_attempt_begins_anew(stage):
+    async def slow():
+        stage.do("slow")
+        await asyncio.sleep(60 if len(stage.effects) < 3 else 0)
+
+    async def order(job: Job):
+        async with asyncio.timeout(0.05 if job.token < 3 else 60):
+            await job.step("slow", slow)
+
+    assert stage.play(order).events == ["failed", "failed", "done"]
+
+
+def test_a_cancelled_step_that_ends_in_its_thread_is_not_called_again(stage):
+    def slow():
+        time.sleep(0.2)
+        return stage.do("slow")
+
+    async def order(job: Job):
+        return await asyncio.wait_for(job.step("slow", slow), 0.05 if job.token == 1 else 60)
+
+    assert (stage.start(order).events, stage.effects) == (["failed"], ["slow"]), "the run waits for the thread"
+    assert (stage.finish().result, stage.effects) == ("slow", ["slow"])
+
+
+# -- transactions ------------------------------------------------------------------------------------
+
+
+def test_a_loop_that_tries_a_transaction_again_commits_once(stage):
+    stage.conn.execute("create table debit (amount int)")
+
+    def transfer(job: Job):
+        for _ in range(3):
+            with suppress(psycopg.errors.SerializationFailure):
+                with job.step_transaction("debit") as conn:
+                    conn.execute("insert into debit values (100)")
+                    if stage.do("try") and len(stage.effects) == 1:
+                        conn.execute("do $$ begin raise serialization_failure; end $$")
+                break
+        job.sleep("clearing", DAY)
+
+    assert stage.play(transfer).done() == ["try", "try"]
+    assert stage.conn.execute("select count(*) from debit").fetchone() == (1,)
+
+
+def test_a_transaction_that_is_rolled_back_on_purpose_does_not_run_again(stage):
+    def order(job: Job):
+        with job.step_transaction("maybe") as conn:
+            conn.execute("select")
+            stage.do("block")
+            raise psycopg.Rollback
+        job.sleep("rest", DAY)
+
+    assert (stage.play(order).status, stage.effects) == ("done", ["block"])
+
+
+def test_a_value_of_a_transaction_reaches_later_runs(stage):
+    async def order(job: Job):
+        booking = job.step_transaction("book")
+        async with booking as conn:
+            booking.value = "nothing yet"
+            (booking.value,) = await (await conn.execute("select 7")).fetchone()
+        await job.sleep("rest", DAY)
+        return booking.value
+
+    assert stage.play(order).result == 7
+
+
+def test_a_variable_of_a_transaction_stops_a_later_run(stage):
+    def unbound(job: Job):
+        with job.step_transaction("book") as conn:
+            (number,) = conn.execute("select 7").fetchone()
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, number)
+
+    def stale(job: Job):
+        number = 0
+        with job.step_transaction("book") as conn:
+            (number,) = conn.execute("select 7").fetchone()
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, number)
+
+    def changed(job: Job):
+        number = []
+        with job.step_transaction("book") as conn:
+            number.append(conn.execute("select 7").fetchone())
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, number)
+
+    for order in (unbound, stale, changed):
+        assert "'number'" in stage.play(order).error("step")
+        assert "tx.value" in stage.error("step")
+    assert stage.effects == []
+
+
+@pytest.mark.parametrize("sold_out", [True, False])
+def test_a_jump_out_of_a_transaction_stops_a_later_run_if_it_was_taken(stage, sold_out):
+    async def reserve(job):
+        async with job.step_transaction("reserve") as conn:
+            await conn.execute("select")
+            if sold_out:
+                return False
+        return True
+
+    async def order(job: Job):
+        reserved = await reserve(job)
+        await job.sleep("rest", DAY)
+        await job.step("ship", stage.do, reserved)
+
+    if sold_out:
+        assert "left by return" in stage.play(order).error("step")
+        assert stage.effects == []
+    else:
+        assert stage.play(order).done() == ["True"]
+
+
+def test_the_jobs_own_transaction_waits_for_a_step_beside_it(stage):
+    async def slow():
+        await asyncio.sleep(0.05)
+        stage.do("slow")
+
+    async def order(job: Job):
+        order.task = asyncio.create_task(job.step("slow", slow))
+        await job.step("quick", stage.do, "quick")
+        async with job.transaction():
+            stage.do("commit")
+
+    assert (stage.play(order).status, stage.effects) == ("done", ["quick", "slow", "commit"])
+
+
+# -- what is not the handler's to catch ----------------------------------------------------------------
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("how", ["last", "before another", "kept"])
+def test_a_missing_await_stops_the_job(stage, how):
+    async def order(job: Job):
+        if how == "kept":
+            order.kept = job.step("ship", stage.do, "ship")
+        else:
+            job.sleep("ship", DAY)
+        if how == "before another":
+            await job.step("invoice", stage.do, "invoice")
+
+    assert "step 'ship'" in stage.play(order).error("step")
+    assert stage.effects == []
+
+
+def test_a_step_whose_value_cannot_be_stored_has_run_and_can_be_answered(stage):
+    async def order(job: Job):
+        try:
+            return await job.step("charge", lambda: stage.do("charge") and object())
+        except Exception:
+            await job.step("refund", stage.do, "refund")
+
+    assert "jobs answer" in stage.play(order).error("step")
+    assert "jobs answer" in stage.retry().error("step")
+    answer_step(stage.conn, stage.id, "charge", "paid")
+    assert (stage.go().result, stage.effects) == ("paid", ["charge"])
+
+
+def test_a_doubt_is_not_an_error_to_compensate(stage):
+    def find(_):
+        raise InDoubt
+
+    async def order(job: Job):
+        try:
+            await job.step("charge", charge, "charge", find=find, attempts=2, backoff=lambda _: 0)
+        except Exception:
+            await job.step("refund", stage.do, "refund")
+
+    charge = stage.failing(1)
+    stage.play(order).error("in_doubt")
+    assert stage.effects == ["charge failed"]
+
+
+def test_find_is_asked_only_after_a_call_that_timed_out_has_had_its_time(stage):
+    charge = stage.failing(1, TimeoutError)
+
+    async def order(job: Job):
+        return await job.step("charge", charge, "charge", find=lambda _: stage.do("find"), find_after=3600)
+
+    stage.start(order).go(60)
+    assert (stage.events, stage.effects) == (["failed", "snoozed"], ["charge failed"])
+    assert stage.ran[-1].due_in_s > 3000
+    assert stage.finish().result == "find"
+
+
+def test_with_instead_of_async_with_is_refused(stage):
+    async def order(job: Job):
+        with job.step_transaction("book"):
+            stage.do("block")
+
+    assert "write `async with`" in stage.play(order).error("step")
+
+
+# -- long loops ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_a_job_starts_afresh_with_new_arguments_and_keys(stage, is_async):
+    async def follow(job: Job, turn: int = 0):
+        await job.step("read", lambda: stage.do(job.step_key()))
+        await job.sleep("pause", 60)
+        return turn if turn == 2 else job.restart(turn=turn + 1)
+
+    def plain(job: Job, turn: int = 0):
+        job.step("read", lambda: stage.do(job.step_key()))
+        job.sleep("pause", 60)
+        return turn if turn == 2 else job.restart(turn=turn + 1)
+
+    assert stage.play(follow if is_async else plain).result == 2
+    assert len(set(stage.effects)) == len(stage.effects) == 3
+    assert {ran.id for ran in stage.ran} == {stage.id}
+    assert stage.conn.execute("select json_array_length(steps) from supervisor.history").fetchone() == (2,)
+
+
+def test_a_restart_with_wrong_arguments_is_refused(stage):
+    async def follow(job: Job, turn: int = 0):
+        job.restart(tern=1)
+
+    assert "tern" in stage.play(follow).error("step")
+
+
+def test_a_job_has_a_limit_of_steps(stage, monkeypatch):
+    monkeypatch.setattr("supervisor.worker.durable.conductor.WARN_STEPS", 2)
+    monkeypatch.setattr("supervisor.worker.durable.conductor.MAX_STEPS", 5)
+
+    async def endless(job: Job):
+        while True:
+            await job.step("again", stage.do)
+
+    assert "job.restart" in stage.play(endless).error("step")
+    assert len(stage.effects) == 5
