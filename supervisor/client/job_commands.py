@@ -336,7 +336,7 @@ def answer_step(
     check_key("step", step)
     if again == (value is not _NOT_GIVEN):
         raise InvalidJob("value", "or again=True must be given: one of the two")
-    text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES)
+    text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
     return adapters.of(conn).run(commands.answer_step(where, job_id, step, text))
 
 

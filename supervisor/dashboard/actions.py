@@ -195,7 +195,7 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     value = None
     if not fields.get("again"):
         try:
-            value = encode_value(json.loads(fields.get("value", "")), field="value", max_bytes=MAX_STEP_BYTES)
+            value = encode_value(json.loads(fields.get("value", "")), field="value", max_bytes=MAX_STEP_BYTES, nul=True)
         except InvalidJob as error:
             raise RequestRefused(400, f"The value {error.reason}.") from None
         except (ValueError, RecursionError):

@@ -71,11 +71,15 @@ def encode(payload: Mapping[str, Any], *, field: str = "payload", max_bytes: int
     return encode_value(payload, field=field, max_bytes=max_bytes)
 
 
-def encode_value(value: Any, *, field: str, max_bytes: int) -> JsonText:
-    """Do the same as `encode`, for any value with a JSON form and not only for a mapping."""
+def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
+    """Do the same as `encode`, for any value with a JSON form and not only for a mapping.
+
+    Args:
+        nul: Texts may hold NUL. Only a column of type json keeps that, and no statement may look into the value.
+    """
     if type(value) is not dict or not _is_simple(value):
         try:
-            value = _plain(value, 1)
+            value = _plain(value, 1, nul)
         except _Refused as refused:
             raise InvalidJob(field + "".join(reversed(refused.path)), refused.reason) from None
     data = to_json(value)
@@ -181,8 +185,8 @@ def check_key(field: str, value: object, max_bytes: int = MAX_KEY_BYTES) -> str:
     return check_text(field, value, max_bytes=max_bytes)
 
 
-def _text_problem(text: str) -> str | None:
-    if "\x00" in text:
+def _text_problem(text: str, nul: bool = False) -> str | None:
+    if not nul and "\x00" in text:
         return "holds a NUL character, which PostgreSQL cannot store"
     if not text.isascii():
         try:
@@ -209,11 +213,11 @@ def _is_simple(value: dict[Any, Any]) -> bool:
     return True
 
 
-def _plain(value: Any, depth: int) -> Any:
+def _plain(value: Any, depth: int, nul: bool) -> Any:
     """Return *value* made of dict, list, str, int, float, bool and None. Raises `_Refused` if that is impossible."""
     kind = type(value)
     if kind is str:
-        problem = _text_problem(value)
+        problem = _text_problem(value, nul)
         if problem is not None:
             raise _Refused(problem)
         return value
@@ -230,11 +234,11 @@ def _plain(value: Any, depth: int) -> Any:
         return int(value) if abs(value) >= _FLOAT_IS_INTEGER else value
     if isinstance(value, Mapping):
         _check_depth(depth)
-        return {_plain_key(key): _under(f".{key}", item, depth) for key, item in value.items()}
+        return {_plain_key(key, nul): _under(f".{key}", item, depth, nul) for key, item in value.items()}
     if isinstance(value, list | tuple):
         _check_depth(depth)
-        return [_under(index, item, depth) for index, item in enumerate(value)]
-    return _plain_other(value, depth)
+        return [_under(index, item, depth, nul) for index, item in enumerate(value)]
+    return _plain_other(value, depth, nul)
 
 
 def _check_depth(depth: int) -> None:
@@ -242,31 +246,31 @@ def _check_depth(depth: int) -> None:
         raise _Refused(f"is nested deeper than {MAX_DEPTH} levels")
 
 
-def _under(segment: str | int, item: Any, depth: int) -> Any:
+def _under(segment: str | int, item: Any, depth: int, nul: bool) -> Any:
     try:
-        return _plain(item, depth + 1)
+        return _plain(item, depth + 1, nul)
     except _Refused as refused:
         refused.path.append(segment if isinstance(segment, str) else f"[{segment}]")
         raise
 
 
-def _plain_key(key: Any) -> str:
+def _plain_key(key: Any, nul: bool) -> str:
     if not isinstance(key, str):
         raise _Refused(f"has a key of type {type(key).__name__}; keys must be text")
-    problem = _text_problem(key)
+    problem = _text_problem(key, nul)
     if problem is not None:
         raise _Refused(f"has a key that {problem}")
     return str.__str__(key)  # a subclass, such as an enum, may print itself in any way
 
 
-def _plain_other(value: Any, depth: int) -> Any:
+def _plain_other(value: Any, depth: int, nul: bool) -> Any:
     """Convert enums, subclasses of the plain types, and other types that have one usual text."""
     if isinstance(value, Enum):
-        return _plain(value.value, depth)
+        return _plain(value.value, depth, nul)
     for base in (str, int, float):
         if isinstance(value, base):
             # The base's own conversion: a subclass may print itself in any way.
-            return _plain(base.__str__(value) if base is str else base(value), depth)
+            return _plain(base.__str__(value) if base is str else base(value), depth, nul)
     if isinstance(value, Decimal) and not value.is_finite():
         raise _Refused("is not a finite number, which JSON does not know")
     if isinstance(value, datetime | date | time | timedelta | UUID | Decimal):

@@ -58,8 +58,8 @@ class Returned:
         except Exception as error:
             raise Unstorable(f"its return type has no JSON form: {_first(error)}") from error
 
-    def encode(self, value: object, *, field: str, max_bytes: int) -> JsonText:
-        """Return *value* as JSON text. Raises Unstorable."""
+    def encode(self, value: object, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
+        """Return *value* as JSON text. The options are those of `encode_value`. Raises Unstorable."""
         try:
             plain = self._adapter.dump_python(value, mode="json", by_alias=True, warnings="error")
         except PydanticSerializationError as error:
@@ -69,7 +69,7 @@ class Returned:
         except Exception as error:  # serializers are the user's code
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error
         try:
-            return encode_value(plain, field=field, max_bytes=max_bytes)
+            return encode_value(plain, field=field, max_bytes=max_bytes, nul=nul)
         except InvalidJob as error:
             raise Unstorable(f"{error.field} {error.reason}") from None
 

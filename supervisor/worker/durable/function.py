@@ -117,7 +117,7 @@ class StepFunction:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - began
         try:
-            text = self.form.encode(value, field="its value", max_bytes=MAX_STEP_BYTES)
+            text = self.form.encode(value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
             value = self.form.decode(text)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"

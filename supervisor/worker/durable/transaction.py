@@ -190,7 +190,7 @@ class WorkerStepTransaction(HandlerTransaction):
 
     def _text(self) -> str:
         try:
-            return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES)
+            return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
         except Unstorable as error:
             self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
 

@@ -254,7 +254,8 @@ $fn$;
 -- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by run_ended.
 --
 -- Values   are kept only where the history keeps payloads, and of each job only the first 16 MiB: a column cannot hold
---          more than 1 GB.
+--          more than 1 GB. A NUL becomes the six characters of its escape: no function of PostgreSQL can look into JSON
+--          that has one anywhere.
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.steps_ended(p_ids bigint[]) returns void
 language plpgsql security definer
@@ -279,7 +280,10 @@ begin
     update {schema}.history h
        set steps = (select json_agg(json_build_object(
                                'name', g.name, 'number', g.number, 'kind', g.kind, 'state', g.state,
-                               'value', case when g.upto <= 16777216 then g.value end, 'failures', g.failures,
+                               'value', case when g.upto > 16777216 or g.upto is null then null
+                                             when strpos(g.value::text, E'\\u0000') = 0 then g.value
+                                             else regexp_replace(g.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end,
+                               'failures', g.failures,
                                'last_error', g.last_error, 'began_at', g.began_at, 'ended_at', g.ended_at, 'jobs', g.jobs,
                                'seen', g.seen)
                                order by g.place, g.name, g.number)
