@@ -25,7 +25,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
-from supervisor.model.steps import FIND_AFTER_S
+from supervisor.model.steps import FIND_AFTER_S, Series
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Sequence
@@ -89,6 +89,7 @@ class Steps(Protocol):
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any: ...
     def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
     def key(self, name: str | None) -> str: ...
+    def series(self, *, for_parent: bool) -> Series: ...
 
 
 Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]

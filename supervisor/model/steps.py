@@ -6,8 +6,10 @@ Elsewhere: what a handler can call (job.py); how steps run (worker/durable/).
 from __future__ import annotations
 
 import json
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from supervisor.runtime.causes import leaves
@@ -19,6 +21,8 @@ WAITS: Final = ("sleep", "signal", "jobs")
 STEP_KINDS: Final = ("step", "transaction", *WAITS)
 MAX_STEP_NAME_BYTES: Final = 512
 MAX_STEP_BYTES: Final = 1024 * 1024
+MAX_SERIES_STEP_BYTES: Final = 16 * 1024 * 1024
+"""A library cannot store a value elsewhere, and the tools of agents return images."""
 MAX_STEPS: Final = 100_000
 WARN_STEPS: Final = 10_000
 """A job logs a warning at each multiple of this many steps."""
@@ -68,6 +72,57 @@ class Afresh(Waiting):
 def is_wait(error: BaseException) -> bool:
     """Whether *error* only says that the job goes on in another run. A group of tasks raises it in a group."""
     return all(isinstance(one, Waiting) for one in leaves(error))
+
+
+class StepName(NamedTuple):
+    """What names one step of a job.
+
+    Attributes:
+        label: Its name as operators write it.
+        number: Which use of its name it is in the whole job, from 1.
+        key: Its `step_key`.
+    """
+
+    label: str
+    number: int
+    key: str
+
+
+class Series(Protocol):
+    """The steps that a library takes for one branch of an async handler. Any task of the library may ask for them."""
+
+    async def step(
+        self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
+    ) -> tuple[StepName, Any]:
+        """Do what `Job.step` does.
+
+        Args:
+            only_asks: A call that fails has no effect. If several such steps in a row have failed, and the last error
+                ends the attempt, then the next attempt begins with the first of them.
+        """
+        ...
+
+    async def sleep(self, name: str, duration: float) -> None:
+        """Do what `Job.sleep` does."""
+        ...
+
+    async def wait_for(self, signal: str, within: timedelta | None) -> Any:
+        """Do what `Job.wait_for` does."""
+        ...
+
+    @property
+    def running(self) -> StepName:
+        """The step whose function the caller runs in."""
+        ...
+
+    @property
+    def catches_up(self) -> bool:
+        """Whether earlier runs have gone further than this one has yet."""
+        ...
+
+    def no_retry_after(self, error: BaseException, advice: str) -> None:
+        """Say that *error* follows from stored values. If it ends the attempt, the job is dead with *advice*."""
+        ...
 
 
 class Signal(NamedTuple):

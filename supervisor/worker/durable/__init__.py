@@ -10,6 +10,7 @@ Only then does anything new begin.
     root.py, ending.py             the start of a handler, and the end of its run
     steps.py                       what a handler calls; function.py, transaction.py: the two steps with effects
     call.py, origin.py             one such call, and what identifies it in all runs
+    series.py                      the calls that a library makes for a branch, such as those of an agent
     branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed
     rest.py, patience.py           whether a branch can go on by itself, and for how long that is waited for
     journal.py, numbered.py        which stored step belongs to which call, and whose turn it is

@@ -103,6 +103,8 @@ class Branch:
     """Whether it has awaited something unknown to the journal, since it last got an answer from there."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
+    serves = False
+    """Whether a library has started it, and it makes calls of a series (series.py)."""
     is_stranger = False
     """Whether it is only known while it is in a call."""
     ended = False

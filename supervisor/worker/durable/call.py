@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from supervisor.db.queries.steps import StoredStep
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import InvalidStep
-from supervisor.model.steps import WAITS
+from supervisor.model.steps import MAX_STEP_BYTES, WAITS
 from supervisor.worker.durable.origin import NO_DIGEST
 
 if TYPE_CHECKING:
@@ -64,6 +64,8 @@ class Call:
     due = math.inf
     """When its wait or its pause ends (monotonic)."""
     coroutine_id = 0
+    in_series = False
+    """Whether a library has made it for `branch` (series.py)."""
     stray = False
     """For the end of a branch: whether another run might get there sooner or later."""
 
@@ -80,6 +82,9 @@ class Call:
     """None if the step has no `find`."""
     in_doubt = False
     """Whether an earlier call of its function may have had its effect."""
+    only_asks = False
+    """Whether its function has no effect if it fails."""
+    max_bytes = MAX_STEP_BYTES
     _taken_up = False
 
     # A wait:
@@ -101,7 +106,7 @@ class Call:
         """Take the next turn of its name in its branch."""
         self.lineage = lineage = self.branch.lineage
         self.turn = lineage.use(self.name)
-        lineage.calls += 1
+        self.nth = lineage.calls = lineage.calls + 1
 
     def uncount(self) -> None:
         """Undo `count`."""

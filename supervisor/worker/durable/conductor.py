@@ -185,7 +185,7 @@ class Conductor:
 
     def orders_end_of(self, branch: Branch) -> bool:
         """Whether the journal has to say when *branch* ends: another run might get there sooner or later."""
-        if not branch.own or self.halted is not None or self.tree.over or self.run.finished:
+        if not branch.own or branch.serves or self.halted is not None or self.tree.over or self.run.finished:
             return False
         if branch.task is None:
             return branch.durable

@@ -20,12 +20,13 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from supervisor.errors import InvalidStep
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import Cancel, Outcome, is_failure
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.call import Call, Timer
 from supervisor.worker.durable.conductor import Closed, Conductor
+from supervisor.worker.durable.origin import FORGOTTEN
 from supervisor.worker.durable.transaction import KEEP_VALUE
 from supervisor.worker.durable.unwinding import Unwinding
 
@@ -73,6 +74,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         await _mark(conductor, ends, by_handler=ends is error)
         if isinstance(ends, NameError) and steps.skipped_block is not None and _is_unbound(ends):
             ends = _lost_variable(steps, ends)
+        elif steps.incurable and ends is error:
+            ends = _if_incurable(steps, ends)
     steps.unawaited.close()
     if ends is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing, conductor.unwinding = None, False, Unwinding(run, tree)
@@ -129,6 +132,9 @@ async def _mark(conductor: Conductor, error: BaseException, *, by_handler: bool)
     for call, mark in marks.items():
         call.step = call.stored._replace(again=mark)
         conductor.notes.add(call)
+    for call in _failed_in_a_row(conductor, [call for call in marks if call.only_asks and call.delivered]):
+        call.step = call.stored._replace(origin=FORGOTTEN, again=None)
+        conductor.notes.add(call)
     try:
         await conductor.notes.flush()
     except Exception as refused:
@@ -159,13 +165,40 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     return marks
 
 
+def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
+    """The calls that only ask and have failed just before one of *lasts*, with that one. A retry makes them anew."""
+    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
+    found = []
+    for last in lasts:
+        if (last.lineage, last.nth - 1) in failed and not _acted_on(last, by_parents=True):
+            nth = last.nth
+            while (call := failed.get((last.lineage, nth))) is not None:
+                found.append(call)
+                nth -= 1
+    return found
+
+
+def _if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
+    """Return *error*, or a Cancel if each retry would raise it again."""
+    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
+    again = [call.error for call in steps.conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
+    for known, advice in steps.incurable:
+        if is_failure(error) and any(one is known for one in chain):
+            causes = list(with_causes(known, _context_or_cause, members=True))
+            if not any(one is other for one in causes for other in again):
+                cancel = Cancel(advice)
+                cancel.__cause__ = error
+                return cancel
+    return error
+
+
 def _context_or_cause(error: BaseException) -> BaseException | None:
     return error.__cause__ or error.__context__  # also after `from None`
 
 
 def _acted_on(call: Call, *, by_parents: bool) -> bool:
     """Whether the branch that got the error of *call* has asked for another step since, or else one of its parents."""
-    branch, seen = call.receiver, call.stored.seen or call.stored.place
+    branch, seen = call.branch if call.in_series else call.receiver, call.stored.seen or call.stored.place
     while branch is not None and not call.handled:
         if branch.last_place > seen:
             return True

@@ -26,7 +26,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Returned, Unstorable
-from supervisor.model.steps import MAX_STEP_BYTES, Found, Waiting, inside_step
+from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
@@ -117,7 +117,7 @@ class StepFunction:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - began
         try:
-            text = self.form.encode(value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
+            text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True)
             value = self.form.decode(text)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"

@@ -25,7 +25,7 @@ from supervisor.db.queries.steps import StoredStep
 from supervisor.worker.durable.branches import Branch, Tree
 from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
-from supervisor.worker.durable.origin import Origin, likeness, tell_apart
+from supervisor.worker.durable.origin import FORGOTTEN, Origin, likeness, tell_apart
 
 
 class Entry:
@@ -65,10 +65,12 @@ class Journal:
         self._numbers: dict[str, int] = {}
         for step in steps:
             self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
-        self._entries = [Entry(step, Origin.read(step.origin)) for step in steps if step.origin is not None]
+        self._entries = [
+            Entry(step, Origin.read(step.origin or "")) for step in steps if step.origin not in (None, FORGOTTEN)
+        ]
         self._by_origin = {(one.origin.branch, one.step.name, one.origin.turn): one for one in self._entries}
         self._first = 0  # no entry before this one is waited for
-        self._numbered = NumberedSteps(tree, steps) if len(self._entries) < len(steps) else None
+        self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self._due: list[tuple[int, int, Call]] = []
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
         self._displacing: set[tuple[str, str]] = set()
@@ -94,7 +96,7 @@ class Journal:
         best = max(fitting, key=lambda one: (likeness(one.digest, origin.digest), one is own), default=None)
         if best is None:
             return False
-        if not likeness(best.digest, origin.digest):
+        if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
             raise Unsure(
                 entry.step,
                 "several branches use this name, and one of them now passes other arguments than before, so it is "
@@ -104,6 +106,14 @@ class Journal:
         if best is not own:
             self._exchange(best, origin, loose)
         return self._take(best, entry)
+
+    def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
+        """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""
+        if not call.in_series or call.digest == entry.origin.digest:
+            return False
+        arguments = _arguments(call.name, call.digest)
+        alike = [one for one in named if _arguments(one.name, one.digest) == arguments]
+        return len(alike) > 1 or len(self._by_arguments[arguments]) > 1
 
     def match_any(self, loose: list[Call]) -> bool:
         """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""

@@ -48,7 +48,7 @@ class NumberedSteps:
                     next(iter(steps.values())),
                     "several branches use this name, and release 0.2.0 has not stored which use was whose",
                 )
-        if not self._tree.alone:
+        if any((one.own or one.pool) and not one.serves for one in list(self._tree.others)):
             return step
         if step is None and call.kind == "transaction" and number < max(steps):
             raise Unsure(

@@ -27,6 +27,8 @@ from supervisor.model.job import Job
 from supervisor.worker.durable.branches import is_library
 
 NO_DIGEST: Final = "-"
+FORGOTTEN: Final = "0 - - "
+"""The origin of a step that no call takes any more. Its row stays for people to see."""
 
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)

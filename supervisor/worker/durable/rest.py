@@ -36,6 +36,8 @@ _MEETINGS: Final = {
 """Where tasks wait for each other: by module or package, how the names of these functions begin."""
 _AMONG_THEMSELVES: Final = ("pydantic_ai", "pydantic_graph")
 """Libraries whose tasks meet only each other at such places. Others also wait there for the network."""
+_AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
+"""Modules that await a bare future only if another task of theirs completes it."""
 _TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
 
 
@@ -94,6 +96,8 @@ class BranchStates:
         if self._of_the_run(branch.awaits):
             return True
         stack = self._stack(branch)
+        if stack and stack[-1].f_globals.get("__name__") in _AT_FUTURES:
+            return True
         if not stack or not _is_meeting(stack[-1]):
             return False
         caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)

@@ -40,6 +40,7 @@ from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
 from supervisor.worker.durable.function import StepFunction
 from supervisor.worker.durable.origin import Origin, digest_of
+from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.transaction import WorkerStepTransaction
 from supervisor.worker.durable.unawaited import Unawaited
 from supervisor.worker.step_calls import StepCalls
@@ -70,6 +71,8 @@ class WorkerSteps:
         """The payload with which the job is to start afresh."""
         self.skipped_block: str | None = None
         """The latest transaction whose block did not run, because an earlier run had committed it."""
+        self.incurable: list[tuple[BaseException, str]] = []
+        """Errors that each retry would raise again, and what a person can do about them."""
         self._strangers: dict[Any, Branch] = {}
 
     # ---- what a handler calls
@@ -155,6 +158,10 @@ class WorkerSteps:
         assert self.run.handler is not None
         self.restarts_with = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
         raise Afresh
+
+    def series(self, *, for_parent: bool) -> WorkerSeries:
+        """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""
+        return WorkerSeries(self, self._branch(), for_parent=for_parent)
 
     def key(self, name: str | None) -> str:
         """A key that names a step of this job for ever: the one that runs, or the next one of this name."""
@@ -278,10 +285,13 @@ class WorkerSteps:
         self._check_place(name)
         if (missing := self.unawaited.error()) is not None:
             self.refuse(missing.step, missing.reason)
-        branch = self._branch()
+        caller, series = self._branch(), asking.get()
+        branch = caller if series is None else series.branch
         branch.becomes_durable()
         key = branch.keys.pop(name, None) if branch.keys else None
         call = Call(branch, name, kind)
+        if series is not None:
+            series.adopt(call, caller)
         if args or function is not None:
             call.digest, call.key = digest_of(self.run.job.id, args, function, key), key
         return call

@@ -36,6 +36,7 @@ from supervisor.worker.run import Run
 T = TypeVar("T")
 
 _MOST: Final = 500
+_MOST_CHARS: Final = 64 * 1024 * 1024
 _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
 _FOR_GOOD: Final = ("42", "3F", "XX")
@@ -169,9 +170,11 @@ class StepStore:
     def _next_batch(self) -> list[_Sent]:
         """The next notes, with each job once: one statement cannot write a row twice."""
         batch: dict[int, _Sent] = {}
+        chars = 0
         for one in self._waiting[:_MOST]:
-            if batch.setdefault(one.run.job.id, one) is not one:
+            if chars > _MOST_CHARS or batch.setdefault(one.run.job.id, one) is not one:
                 break
+            chars += sum(len(note.step.value or "") for note in one.notes)
         del self._waiting[: len(batch)]
         return list(batch.values())
 
