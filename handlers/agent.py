@@ -16,6 +16,7 @@ changes something needs an idempotency key or a `find` function, as any such ste
     no answer, 408 409 425 429, 5xx    another attempt, when Retry-After says so or after the backoff
     an answer that cannot be read      another attempt
     any other status                   dead at once; `supervisor jobs retry ID` goes on after the last finished step
+    no answer after MOST_TURNS calls   dead; `supervisor jobs retry ID --from model` starts over
     a tool that does not exist, or does not take these arguments: the model gets the error, and can correct itself
 
 Settings, from the environment:
@@ -115,7 +116,8 @@ def ask(job: Job, question: str) -> str:
                 asked += 1
                 result = {"result": job.wait_for(f"agent:{job.id}:{asked}")}
             messages.append({"role": "tool", "tool_call_id": call.id, "content": json.dumps(result)})
-    raise Cancel(f"the model had no answer after {MOST_TURNS} calls")
+    again = f"supervisor jobs retry {job.id} --from model"  # a plain retry would get the stored answers
+    raise Cancel(f"the model had no answer after {MOST_TURNS} calls. To start over, tools included: {again}")
 
 
 def use_tool(wanted: Function) -> dict[str, Any]:

@@ -10,24 +10,26 @@
 Always true: what a step has returned is stored before the agent goes on. So a later run of the job repeats one call at
 most, the one that was under way. Outside of `steps_of` the agent runs as if it had no JobDurability.
 
-Tools run one after the other, so that each run comes to the same steps in the same order. An agent that a tool runs is
+Each run of an agent begins with a step that stores its id. Its other steps have that id among their arguments, so runs
+side by side never get each other's steps. Within one run, tools run one after the other. An agent that a tool runs is
 part of the step of that tool.
 
-Elsewhere: steps (worker/durable/); the page for users (docs/agents.md). Needs the extra `pydantic-ai`.
+Elsewhere: steps (worker/durable/, above all series.py); the page for users (docs/agents.md). Needs the extra
+`pydantic-ai`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import timedelta
 from typing import Any, ClassVar, Final
 
 from pydantic import JsonValue, ValidationError
+from pydantic_ai import AgentRunResult, RunContext
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BaseDurabilityCapability,
@@ -36,43 +38,107 @@ from pydantic_ai.durable_exec import (
     ExternalEventError,
     ExternalEventWaiter,
     JournalCallableOperationBackend,
+    ModelRequestId,
     RoleBasedOperationConfig,
     conversation_id_from_run_id,
     durable_unit_scope,
 )
+from pydantic_ai.exceptions import FallbackExceptionGroup, UnexpectedModelBehavior, UsageLimitExceeded
+from pydantic_ai.messages import ModelMessage, TextPart, UserPromptPart
 from pydantic_ai.tools import AgentDepsT
 
 from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
-from supervisor.model.steps import Waiting, current_step
+from supervisor.model.steps import ROUND_HEADER, Series, StepName, Waiting, current_step
 
 __all__ = ["JobDurability", "steps_of"]
 
 _IN_PLACE_S: Final = 30.0
-"""A job stays in its worker for waits up to this length.
+"""A job stays in its worker for waits up to this length: a new run would read all its steps again."""
+_QUOTED_CHARS: Final = 300
+_FROM_ANSWERS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
+"""What Pydantic AI raises when it gives up on the answers of a model."""
+_PRIVATE_SPEC: Final[dict[str, Any]] = {
+    one.name: True for one in fields(DurabilityEngineSpec) if one.name == "_suspends_by_ending_run"
+}
+"""Tasks do not outlive a wait. Pydantic AI has only a private field for that, which a later version may drop."""
 
-By default, Pydantic AI waits no longer than this before it repeats a failed call. A new run of the job would start at
-the first try again.
-"""
+
+@dataclass(slots=True)
+class _AgentRun:
+    """One run of an agent.
+
+    Attributes:
+        id: The same in all runs of the job, even if the handler has given the agent's run an id of its own.
+        answer: The step of the model's latest answer.
+        called: Whether its latest step has called its function, and not only given what was stored.
+    """
+
+    series: Series
+    id: str
+    answer: StepName | None = None
+    called: bool = False
+
+    async def step(
+        self, name: str, body: Callable[[], Awaitable[object]], *where: object, only_asks: bool = False
+    ) -> tuple[StepName, Any]:
+        """Run *body* as a step, whose value is plain JSON. *where* tells it from the other steps of this run."""
+
+        def note() -> None:
+            self.called = True
+
+        # It holds only functions, which are no part of a step's digest. An annotation would say how to read the value.
+        async def call(*_):  # type: ignore[no-untyped-def]
+            note()
+            return await body()
+
+        self.called = False
+        return await self.series.step(name, call, (self.id, *where), only_asks=only_asks)
 
 
 @dataclass(slots=True)
 class _Running:
-    """The job whose handler runs agents, and how often each agent has run in it."""
+    """The job whose handler runs agents, and the runs that have their first step, by the ids that Pydantic AI has."""
 
     job: Job
-    runs: Counter[str] = field(default_factory=Counter)
+    runs: dict[str | None, _AgentRun] = field(default_factory=dict)
 
-    async def step(self, name: str, body: Callable[[], Awaitable[object]]) -> Any:
-        """Run *body* as a step. Its value is plain JSON."""
+    def series(self, *, for_parent: bool) -> Series:
+        """Begin a series of steps: for the present task, or for the one that has called Pydantic AI."""
+        return self.job._steps().series(for_parent=for_parent)
 
-        async def call():  # type: ignore[no-untyped-def]  # an annotation would say how to read the value
-            return await body()
+    async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _AgentRun:
+        """Take the first step of a run. The workers of a pool find their runs again by its arguments."""
+        series = self.series(for_parent=for_parent)
+        round_ = self.job.headers.get(ROUND_HEADER)
+        job = f"{self.job.id}.{round_}" if round_ else self.job.id
+        # What a function has bound may differ between runs of the job, as deps do that hold a client or a time.
+        bound = (inputs["deps"], inputs.get("conversation_id"), inputs.get("metadata"))
 
-        return await self.job.step(name, call)
+        def number() -> int:
+            return series.running.number
+
+        async def new_id(_prompt: object, _history: object, _bound: object = bound) -> str:
+            return f"{job}:{agent}:{number()}"
+
+        _, run_id = await series.step(f"{agent}__run", new_id, (inputs["prompt"], _said(inputs["messages"])))
+        return _AgentRun(series, run_id)
+
+    async def run_of(self, agent: str, ctx: RunContext[Any]) -> _AgentRun:
+        """The run that *ctx* is of. If the handler has chosen its id, this may have to begin it."""
+        if (run := self.runs.get(ctx.run_id)) is None:
+            inputs = {"prompt": ctx.prompt, "messages": ctx.messages, "deps": ctx.deps}
+            run = self.runs[ctx.run_id] = await self.begin(agent, inputs, for_parent=True)
+        return run
+
+
+def _said(messages: Sequence[ModelMessage]) -> list[object]:
+    """What the user and the model have said. The rest of a message has times that differ between runs of the job."""
+    return [part.content for one in messages for part in one.parts if isinstance(part, UserPromptPart | TextPart)]
 
 
 _running: Final[ContextVar[_Running | None]] = ContextVar("running", default=None)
+_agent_run: Final[ContextVar[_AgentRun]] = ContextVar("agent_run")
 
 
 def _current() -> _Running:
@@ -120,6 +186,11 @@ def _invalid(error: Exception) -> InvalidStep:
 class _Steps(JournalCallableOperationBackend[None]):
     """Runs each operation of an agent as a step of the job."""
 
+    def __init__(self, agent: str, default_model_id: str | None) -> None:
+        nothing = RoleBasedOperationConfig[None](model=None, event=None, capability=None, tool=None)
+        super().__init__(agent_name=agent, default_model_id=default_model_id, config=nothing)
+        self._agent = agent
+
     async def execute(
         self,
         *,
@@ -129,7 +200,16 @@ class _Steps(JournalCallableOperationBackend[None]):
         cache_key: tuple[object, ...],
         config: None,
     ) -> object:
-        return await _current().step(name, body)
+        ctx = next((one for one in cache_key if isinstance(one, RunContext)), None)
+        run = _agent_run.get(None) if ctx is None else await _current().run_of(self._agent, ctx)
+        if run is None:  # an operation without a context, before its run has begun or after it has ended
+            run = _AgentRun(_current().series(for_parent=True), "")
+        where = () if ctx is None else (ctx.run_step, ctx.tool_call_id)
+        asks_model = isinstance(operation_id, ModelRequestId)
+        step, value = await run.step(name, body, *where, only_asks=asks_model)
+        if asks_model:
+            run.answer = step
+        return value
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,21 +221,29 @@ class _Signals(ExternalEventWaiter):
     async def wait(
         self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None
     ) -> JsonValue:
-        running = _current()
-        step = f"{self.agent}__wait.{name}"
-        token = f"{name}:{running.job.step_key(step)}"
+        run = _agent_run.get()
 
         async def ask_once() -> JsonValue:
             with durable_unit_scope():
-                return await ask(token)
+                return await ask(f"{name}:{run.series.running.key}")
 
-        answer: JsonValue = await running.step(step, ask_once)
+        answer: JsonValue
+        step, answer = await run.step(f"{self.agent}__wait.{name}", ask_once)
         if answer is None:
             try:
-                answer = await running.job.wait_for(token, timeout)
+                answer = await run.series.wait_for(f"{name}:{step.key}", timeout)
             except SignalTimeout as error:
                 raise ExternalEventError(str(error)) from error
         return answer
+
+
+def _advice(job: Job, error: Exception, answer: StepName) -> str:
+    """What a person can do after *error*."""
+    what = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_QUOTED_CHARS].rstrip('.')}"
+    return (
+        f"{what}. A retry would get the same stored answers of the model. To ask it again, which repeats that step and "
+        f"all later ones of the job: supervisor jobs retry {job.id} --from {answer.label!r}"
+    )
 
 
 @dataclass(init=False)
@@ -171,9 +259,12 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         # The first step that needs an MCP server connects to it, so a run that only reads its steps does not.
         toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        # The steps of one run are numbered in one branch, as are those that release 0.2.0 has stored.
         sequential_tools_in_durable_context=True,
         steps_identified_by_start_order=True,
         control_flow_error_types=(Waiting,),
+        nondeterminism_error_types=(InvalidStep,),
+        **_PRIVATE_SPEC,
     )
 
     @property
@@ -181,24 +272,44 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         """Whether the calls of the agent are steps. In a step they are part of it."""
         return _running.get() is not None and current_step() is None
 
+    async def wrap_run(
+        self, ctx: RunContext[AgentDepsT], *, handler: Callable[[], Awaitable[AgentRunResult[Any]]]
+    ) -> AgentRunResult[Any]:
+        """Run the agent. If it gives up on the stored answers of its model, no retry of the job can help."""
+        if not self.in_durable_context:
+            return await super().wrap_run(ctx, handler=handler)
+        running = _current()
+        run = await running.run_of(self.name, ctx)
+        outer = _agent_run.set(run)
+        try:
+            return await super().wrap_run(ctx, handler=handler)
+        except _FROM_ANSWERS as error:
+            if run.answer is not None:
+                run.series.no_retry_after(error, _advice(running.job, error, run.answer))
+            raise
+        finally:
+            _agent_run.reset(outer)
+            running.runs.pop(ctx.run_id, None)
+
     async def durable_sleep(self, seconds: float) -> None:
         """Wait, for example between two polls for the model's answer. A long wait occupies no worker."""
-        if seconds <= _IN_PLACE_S:
+        run = _agent_run.get()
+        if seconds > _IN_PLACE_S:
+            await run.series.sleep(f"{self.name}__sleep", seconds)
+        elif run.called or not run.series.catches_up:  # else an earlier run has waited here
             await asyncio.sleep(seconds)
-        else:
-            await _current().job.sleep(f"{self.name}__sleep", seconds)
 
     def external_event_waiter(self) -> ExternalEventWaiter:
         """What waits for approvals and other answers from outside."""
         return _Signals(self.name)
 
-    def get_default_run_id(self) -> str | None:
-        """An id that is the same in each run of the job."""
+    async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
+        """An id that is the same in each run of the job. The public hook can neither take a step nor see the prompt."""
         if not self.in_durable_context:
             return None
-        running = _current()
-        running.runs[self.name] += 1
-        return f"{running.job.id}:{self.name}:{running.runs[self.name]}"
+        run = await _current().begin(self.name, get_inputs(), for_parent=False)
+        _current().runs[run.id] = run
+        return run.id
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         """An id that is the same in each run of the job."""
@@ -206,5 +317,4 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def get_durable_operation_backend(self) -> _Steps:
         """What runs the operations of the agent."""
-        nothing = RoleBasedOperationConfig[None](model=None, event=None, capability=None, tool=None)
-        return _Steps(agent_name=self.name, default_model_id=self.default_model_id, config=nothing)
+        return _Steps(self.name, self.default_model_id)

@@ -170,8 +170,10 @@ class TestAgents(DurableEngineSuite):
 
     def expected_units(self, name: str) -> list[str]:
         if name in self.cases:
-            return ["function_toolset__echo.call_tool:echo"]
-        return ["function_toolset__scenario.call_tool:work"] + ["capability__in_unit.act"] * name.endswith("_in_unit")
+            return ["run", "function_toolset__echo.call_tool:echo"]
+        return ["run", "function_toolset__scenario.call_tool:work"] + ["capability__in_unit.act"] * name.endswith(
+            "_in_unit"
+        )
 
     def model_request_unit(self, name: str) -> str:
         return "model.request" if name in self.cases else "model.request_stream"
