@@ -1,7 +1,8 @@
 """Compares this tree with other commits: `python -m bench.versus COMMIT ...`.
 
-Each tree runs single rounds of its own benches drain, latency and enqueue, on a server of its own. The trees take turns
-after each round. A figure is the geometric mean of the rounds' ratios, with a range of two standard errors.
+Each tree runs single rounds of its own benches drain, latency, enqueue and steps, on a server of its own. The trees
+take turns after each round.
+A figure is the geometric mean of the rounds' ratios, with a range of two standard errors.
 
 Always true: this file also runs inside the other trees, so it uses only what their benches have too.
 """
@@ -29,7 +30,7 @@ from bench.service import ROOT
 
 _HERE: Final = "this tree"
 _SERVE: Final = "--serve"
-_JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000}
+_JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
 
 
 def main() -> None:
@@ -107,6 +108,10 @@ def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, f
     if bench == "drain":
         settings = {"processes": processes, "concurrency": 10}
         return {"drain, jobs/s": _service_round(drain)(ground, jobs, settings, True, "v").rate}
+    if bench == "steps":
+        from bench import steps  # release 0.1.0 has none
+
+        return {"steps, steps/s": steps._service(ground, jobs, {"processes": processes, "concurrency": 50}, "v")}
     producer = install(PEERS["service"], _note)
     if bench == "latency":
         return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, processes, "v").p50}

@@ -21,7 +21,8 @@ import traceback
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
-from types import AsyncGeneratorType, FrameType, MethodType
+from itertools import pairwise
+from types import AsyncGeneratorType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
 from supervisor.worker.durable.branches import Branch, Tree, is_library
@@ -134,14 +135,7 @@ class BranchStates:
     @cached_property
     def _held(self) -> set[int]:
         """The ids of the objects in whose `async with` block a branch is."""
-        return {
-            id(one.__self__)
-            for branch in self._all
-            for link in _chain(branch.coroutine)
-            if (frame := _frame(link)) is not None and not _enters(link)
-            for one in (*gc.get_referents(link), *gc.get_referents(frame))
-            if type(one) is MethodType and one.__name__ == "__aexit__"
-        }
+        return {id(one) for branch in self._all for link in _chain(branch.coroutine) for one in _entered(link)}
 
     # ---- threads
 
@@ -183,10 +177,18 @@ def _is_meeting(frame: FrameType) -> bool:
     return frame.f_code.co_qualname.startswith(starts)
 
 
-def _enters(link: Any) -> bool:
-    """Whether *link* is just entering a block at a lock. Its `__aexit__` is on the stack already."""
+def _entered(link: Any) -> Iterator[Any]:
+    """The objects in whose `async with` block the coroutine *link* is. Their `__aexit__` is on its stack."""
+    if (frame := _frame(link)) is None:
+        return
+    found = [
+        one.__self__ if type(one) is MethodType else after  # since Python 3.14, the object follows the function
+        for one, after in pairwise([*gc.get_referents(link), *gc.get_referents(frame), None])
+        if type(one) in (MethodType, FunctionType) and getattr(one, "__name__", "") == "__aexit__"
+    ]
     inner = _frame(getattr(link, "cr_await", None))
-    return inner is not None and inner.f_code.co_name == "__aenter__" and _is_meeting(inner)
+    entering = inner.f_locals.get("self") if inner is not None and inner.f_code.co_name == "__aenter__" else None
+    yield from (one for one in found if one is not entering)
 
 
 def _chain(link: Any) -> Iterator[Any]:
