@@ -18,6 +18,7 @@ Elsewhere: the metrics (metrics/counters.py).
 import time
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
@@ -37,7 +38,7 @@ class RunMetrics:
         self._jobs = BatchedCounter(numbers.jobs, "queue", "kind", "outcome")
         self._released = BatchedCounter(numbers.released, "queue", "reason")
         self._retries = BatchedCounter(numbers.retries, "queue", "kind")
-        self._steps = numbers.steps
+        self._steps = lru_cache(None)(numbers.steps.labels)
         self._runs = BatchedHistogram(numbers.job_run_seconds, RUN_SECONDS, "queue", "kind")
         self._waits = BatchedHistogram(numbers.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
         self._acks = BatchedHistogram(numbers.ack_seconds, TRIP_SECONDS)
@@ -63,7 +64,7 @@ class RunMetrics:
         self._jobs.flush()
         for kind in STEP_KINDS:
             for outcome in ("done", "failed"):
-                self._steps.labels(kind, outcome)
+                self._steps(kind, outcome)
 
     def queue_number(self, queue: str) -> int:
         """The number of *queue* on the scoreboard: from 1 for the queues known by name, 0 for any other."""
@@ -112,7 +113,7 @@ class RunMetrics:
         """Record the end of a step of *run*: done or failed. Any thread may call this."""
         if outcome == "done":
             self._board.progress(run.entry)
-        self._steps.labels(kind, outcome).inc()
+        self._steps(kind, outcome).inc()
 
     def stored(self, run: Run, status: str, at: float) -> None:
         """Record the end of *run*, which the database has stored. Its job is now *status*; *at* is monotonic."""

@@ -11,8 +11,7 @@ Elsewhere: what follows from them (needs.py).
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from supervisor.model.needs import says_away
@@ -25,6 +24,9 @@ BETWEEN_STEPS: Final = ""
 _NUMBER: Final = re.compile(r"\b\w*\d[\w-]*")
 _MOST_CHARS: Final = 200
 
+_Called = tuple[str, str]
+"""The names of a step and of its function. Most runs never need the site that follows from them."""
+
 
 class StepCalls:
     """The calls of step functions in one run."""
@@ -34,9 +36,9 @@ class StepCalls:
     def __init__(self) -> None:
         self.replayed = False
         """Whether the run has found stored steps, so that an earlier run may have made its calls."""
-        self._worked: dict[str, float] = {}
-        self._failed: dict[str, tuple[bool, bool]] = {}
-        self._last = (BETWEEN_STEPS, 0.0)
+        self._worked: dict[_Called, float] = {}
+        self._failed: dict[_Called, tuple[bool, bool]] = {}
+        self._last: tuple[_Called | None, float] = (None, 0.0)
 
     def ended(
         self, name: str, function: Callable[..., Any] | None, began: float, error: BaseException | None = None
@@ -46,29 +48,20 @@ class StepCalls:
         Args:
             function: That of the step, also if its `find` was called. None for a transaction.
         """
-        site = _site(name, function)
-        self._last = (site, time.monotonic())
-        self._failed.pop(site, None)
+        called = (name, _name_of(function))
+        self._last = (called, time.monotonic())
+        if self._failed:
+            self._failed = {one: why for one, why in self._failed.items() if _site(one) != _site(called)}
         if error is None:
-            self._worked[site] = max(began, self._worked.get(site, began))
+            self._worked[called] = began
         else:
-            self._failed[site] = _telling(error)
-
-    @contextmanager
-    def of(self, name: str, function: Callable[..., Any] | None) -> Iterator[None]:
-        """Do what `ended` does, for the call in the block."""
-        began = time.monotonic()
-        try:
-            yield
-        except BaseException as error:
-            self.ended(name, function, began, error)
-            raise
-        self.ended(name, function, began)
+            self._failed[called] = _telling(error)
 
     def take_worked(self) -> Iterator[tuple[str, float]]:
-        """Yield and forget the sites that have worked, each with the start of its latest such call."""
+        """Yield and forget the sites that have worked, each with the start of such a call."""
         while self._worked:
-            yield self._worked.popitem()
+            called, began = self._worked.popitem()
+            yield _site(called), began
 
     def lacked_at(self, deadline: float) -> str:
         """The site at which the run has lacked its need. A step that ran beyond the run's *deadline* has done so.
@@ -78,7 +71,7 @@ class StepCalls:
         """
         last, ended = self._last
         failed = self._failed.copy()
-        return last if ended >= deadline else max(reversed(failed), key=failed.__getitem__, default=BETWEEN_STEPS)
+        return _site(last if ended >= deadline else max(reversed(failed), key=failed.__getitem__, default=None))
 
 
 def _telling(error: BaseException) -> tuple[bool, bool]:
@@ -87,8 +80,15 @@ def _telling(error: BaseException) -> tuple[bool, bool]:
     return away, isinstance(error, Exception)
 
 
-def _site(name: str, function: Callable[..., Any] | None) -> str:
+def _name_of(function: Callable[..., Any] | None) -> str:
     while isinstance(function, partial):
         function = function.func
-    called = "transaction" if function is None else getattr(function, "__qualname__", type(function).__qualname__)
-    return f"{called[-_MOST_CHARS:]} {_NUMBER.sub('#', name)[:_MOST_CHARS]}"
+    return "transaction" if function is None else getattr(function, "__qualname__", type(function).__qualname__)
+
+
+@lru_cache(1024)
+def _site(called: _Called | None) -> str:
+    if called is None:
+        return BETWEEN_STEPS
+    name, function = called
+    return f"{function[-_MOST_CHARS:]} {_NUMBER.sub('#', name)[:_MOST_CHARS]}"

@@ -6,15 +6,15 @@ Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does w
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from psycopg import AsyncConnection, Connection
 
 from supervisor.adapters.operation import Operation
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.worker import numbers, quoted
+from supervisor.db.queries.worker import numbers, quoted, seconds
 from supervisor.db.sending import array, ask
-from supervisor.runtime.encryption import open_, seal
+from supervisor.runtime.encryption import keyring, open_, seal
 
 
 class StoredStep(NamedTuple):
@@ -34,6 +34,14 @@ class StoredStep(NamedTuple):
     ends: str | None = None
     ago_s: float | None = None
     last_error: str | None = None
+
+
+_NOTHING: Final = (None,) * len(StoredStep._fields)
+
+
+def step_of(*fields: Any) -> StoredStep:
+    """The same as `StoredStep(*fields)`, in half the time. Each step of a job makes several."""
+    return tuple.__new__(StoredStep, fields + _NOTHING[len(fields) :])
 
 
 class StepNote(NamedTuple):
@@ -108,14 +116,14 @@ def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
         "places": numbers(places),
         "kinds": f"{{{','.join(kinds)}}}",
         "states": f"{{{','.join(states)}}}",
-        "vals": array(None if value is None else seal(value) for value in values),
+        "vals": array(values if keyring() is None else [value and seal(value) for value in values]),
         "failures": numbers(failures),
         "errors": _rare(errors),
-        "ran_s": numbers(ran_s),
+        "ran_s": numbers(ran_s) if None in ran_s else seconds(ran_s),
         "origins": array(origins),
         "seens": numbers(seens),
         "agains": _rare(agains),
-        "pauses_s": numbers(pauses_s),
+        "pauses_s": "{}" if pauses_s.count(None) == len(notes) else numbers(pauses_s),
     }
 
 
@@ -138,7 +146,7 @@ def _stored(found: Sequence[FetchedRow]) -> set[int]:
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     """The steps that a job has begun, in their order."""
-    return [readable(StoredStep(*row)) for row in (yield from ask(schema, "journal_of", id=job_id))]
+    return [readable(step_of(*row)) for row in (yield from ask(schema, "journal_of", id=job_id))]
 
 
 def await_steps(

@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextvars import Context
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from supervisor.db.queries.steps import StoredStep
+from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
@@ -33,14 +33,8 @@ CANCELLED: Final = 0
 _TIMERS_PER_CALL: Final = 1000
 
 
-class Ask(NamedTuple):
-    """Await something of the conductor."""
-
-    work: Callable[[], Awaitable[Any]]
-
-
 Procedure: TypeAlias = Generator[Any, Any, Any]
-"""Carries out a call, on the event loop or in a thread. It yields an `Ask`, or an `Invocation` (function.py)."""
+"""Carries out a call, on the event loop or in a thread. It yields a coroutine to await, or an `Invocation`."""
 
 
 class Call:
@@ -85,7 +79,8 @@ class Call:
     only_asks = False
     """Whether its function has no effect if it fails."""
     max_bytes = MAX_STEP_BYTES
-    _taken_up = False
+    taken_up = False
+    """Whether this run has begun to try it."""
 
     # A wait:
     until: datetime | None = None
@@ -127,7 +122,7 @@ class Call:
         """Note what has come of it, or of a try of it."""
         step = self.stored
         seen = None if self.cancelled_at is None else step.seen
-        self.step = StoredStep(*step[:4], state, value, step.failures, step.origin, seen)
+        self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen)
         self.ran_s, self.error_text = ran_s, error_text
 
     def take_up(self, read_at: float) -> float:
@@ -137,14 +132,14 @@ class Call:
             read_at: When the stored steps were read (monotonic).
         """
         step, seconds = self.stored, 0.0
-        if self.has_row and not self._taken_up:
+        if self.has_row and not self.taken_up:
             self.in_doubt = step.state == "begun" or step.value is not None
             if step.left_s is not None:
                 seconds = read_at + step.left_s - time.monotonic()
             elif step.state == "begun":  # its process has died, or it was cancelled
                 seconds = self.find_after or 0.0
-        self._taken_up = True
-        self.step, self.pause_s = StoredStep(*step[:4], "begun", None, step.failures, step.origin), None
+        self.taken_up = True
+        self.step, self.pause_s = step_of(*step[:4], "begun", None, step.failures, step.origin), None
         return seconds
 
     @property

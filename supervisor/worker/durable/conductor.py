@@ -136,7 +136,7 @@ class Conductor:
         except (Unsure, InvalidStep) as error:
             self.halt(error)
             return False
-        call.take_up(0.0)
+        call.taken_up = True
         self.running.add(call)
         self.tree.root.call = call
         return True

@@ -16,10 +16,10 @@ import asyncio
 import contextvars
 import inspect
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.errors import InvalidStep
@@ -30,7 +30,7 @@ from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
-from supervisor.worker.durable.call import Ask, Call, Procedure, Unsure
+from supervisor.worker.durable.call import Call, Procedure, Unsure
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
@@ -68,7 +68,7 @@ class StepFunction:
             call.step = call.stored._replace(again="answer")
             again = f"supervisor jobs retry {self.steps.run.job.id} --from {call.label!r}"
             unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or run it again: {again}")
-            yield Ask(partial(conductor.stop_at, call, unfit, note=True))
+            yield conductor.stop_at(call, unfit, note=True)
 
     def _try(self) -> Procedure:
         """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
@@ -89,15 +89,17 @@ class StepFunction:
             raised = error
         except GeneratorExit:
             raise
-        except BaseException:
-            yield Ask(partial(conductor.give_up, call))
+        except BaseException as error:
+            self.steps.calls.ended(call.name, self.function, began, error)
+            yield conductor.give_up(call)
             raise
         else:
+            self.steps.calls.ended(call.name, self.function, began)
             try:
                 value = self.returned(value, began)
             except InvalidStep as unstorable:
-                yield Ask(partial(conductor.stop_at, call, unstorable, note=True))
-            yield Ask(partial(conductor.end, call))
+                yield conductor.stop_at(call, unstorable, note=True)
+            yield conductor.end(call)
             return value
         yield from self._failed(raised, began, finding=finding)
         return None
@@ -109,7 +111,7 @@ class StepFunction:
             reason = (
                 "its key was taken before its branch had found its stored steps: call job.step_key() in its function"
             )
-            yield Ask(partial(self.steps.conductor.stop_at, call, Unsure(call.stored, reason)))
+            yield self.steps.conductor.stop_at(call, Unsure(call.stored, reason))
         self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
         call.key = key
 
@@ -130,20 +132,21 @@ class StepFunction:
     def _failed(self, error: BaseException, began: float, *, finding: bool) -> Procedure:
         call, conductor = self.call, self.steps.conductor
         ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
+        self.steps.calls.ended(call.name, self.function, began, error)
         call.step = call.stored._replace(failures=call.stored.failures + counts)
         # The other side may still be working on a call that was not answered in time.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
         if counts and (tried := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
-            yield Ask(partial(conductor.pause, call, max(least_s, _wait_s(self.backoff, tried))))
+            yield conductor.pause(call, max(least_s, _wait_s(self.backoff, tried)))
         elif finding or isinstance(error, InDoubt | InvalidStep):  # in memory, the handler would not get this error
             call.ends("begun", None, ran_s, text if counts else None)
             call.pause_s = least_s
-            yield Ask(partial(conductor.stop_at, call, error, note=True))
+            yield conductor.stop_at(call, error, note=True)
         else:
             call.ends("failed", stored_errors.encode(error), ran_s, text)
             call.error, call.pause_s = error, least_s or None
-            yield Ask(partial(conductor.end, call))
+            yield conductor.end(call)
 
 
 class Invocation(NamedTuple):
@@ -154,35 +157,36 @@ class Invocation(NamedTuple):
     function: Callable[..., Any]
     began: float
 
-    @contextmanager
-    def _inside(self) -> Iterator[None]:
-        call, steps, number = self.of.call, self.of.steps, self.of.call.stored.number
+    def in_thread(self) -> Any:
+        """Call it in the thread of its branch."""
+        call, offers = self.of.call, self.of.steps.offers
         outer = inside_step.set(call)
         try:
-            with steps.calls.of(call.name, self.of.function), steps.offers.traces.step(self.what, call.name, number):
-                yield
+            with offers.traces.step(self.what, call.name, call.stored.number):
+                value = self.function(*self.of.args)
+                return offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
         finally:
             inside_step.reset(outer)
 
-    def in_thread(self) -> Any:
-        """Call it in the thread of its branch."""
-        with self._inside():
-            value = self.function(*self.of.args)
-            return self.of.steps.offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
-
     async def on_loop(self) -> Any:
         """Call it in the task of its branch. A plain function gets a thread."""
-        with self._inside():
-            if inspect.iscoroutinefunction(self.function):
-                return await self.function(*self.of.args)
-            work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
-            try:
-                value = await asyncio.shield(work)
-            except asyncio.CancelledError:
-                self.of.steps.conductor.outliving.add(work)
-                work.add_done_callback(self._outlived)
-                raise
-            return await value if inspect.isawaitable(value) else value
+        call, function = self.of.call, self.function
+        outer = inside_step.set(call)
+        try:
+            with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number):
+                return await (function(*self.of.args) if _is_async(function) else self._in_executor())
+        finally:
+            inside_step.reset(outer)
+
+    async def _in_executor(self) -> Any:
+        work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
+        try:
+            value = await asyncio.shield(work)
+        except asyncio.CancelledError:
+            self.of.steps.conductor.outliving.add(work)
+            work.add_done_callback(self._outlived)
+            raise
+        return await value if inspect.isawaitable(value) else value
 
     def _unless_ended(self) -> Any:
         """Call it, unless its step was cancelled while it waited for a thread."""
@@ -203,6 +207,12 @@ class Invocation(NamedTuple):
             self.of.returned(value, self.began)
         conductor.notes.add(self.of.call)
         conductor.poke()
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
+        return True  # the usual case, at a third of the cost
+    return inspect.iscoroutinefunction(function)
 
 
 def _timed_out(error: BaseException) -> bool:

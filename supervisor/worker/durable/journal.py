@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from itertools import pairwise
 
-from supervisor.db.queries.steps import StoredStep
+from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.worker.durable.branches import Branch, Tree
 from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
@@ -200,7 +200,7 @@ class Journal:
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
-        call.step = StoredStep(name, number, self.count, call.kind, "begun", None, 0, origin)
+        call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin)
 
     # ---- whose turn it is
 
@@ -230,7 +230,7 @@ class Journal:
         """Give the outcome of *call* the next place in the order in which the handler sees outcomes."""
         step = call.stored
         again = None if step.again == "next" else step.again
-        call.step = StoredStep(*step[:8], self.next_count(), again)
+        call.step = step_of(*step[:8], self.next_count(), again)
 
     def line_up(self, call: Call) -> None:
         """Let *call*, which has its outcome, wait for its turn."""

@@ -35,7 +35,7 @@ class Notes:
         """The note about *call*. The end of a try is in one note only."""
         job, step = self._run.job, call.stored
         pause_s = call.pause_s if call.pause_s is not None or step.state != "failed" else step.left_s
-        note = StepNote(job.id, job.token, step, call.error_text, call.ran_s, pause_s)
+        note = tuple.__new__(StepNote, (job.id, job.token, step, call.error_text, call.ran_s, pause_s))
         call.ran_s = call.error_text = None
         return note
 

@@ -72,12 +72,16 @@ def digest_of(
         salt: With another one, equal values give another digest.
         key: The step's own key. It is left out, because it follows from the origin.
     """
-    texts = ["" if not args else repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args), "", ""]
-    if function is not None and (bound := _bound(function)):
-        for index, fixed in ((1, True), (2, False)):
-            chosen = [one for one in bound if issubclass(type(one), _FIXED) is fixed]
-            texts[index] = _Writer().write(chosen) if chosen else ""
-    return ".".join([text and _hash(f"{salt} {text.replace(key, '') if key else text}") for text in texts])
+    text = "" if not args else repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args)
+    if function is None or (type(function) is FunctionType and not (function.__closure__ or function.__defaults__)):
+        return f"{_part(salt, text, key)}.."
+    bound = _bound(function)
+    both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
+    return ".".join(_part(salt, one, key) for one in (text, *(_Writer().write(each) if each else "" for each in both)))
+
+
+def _part(salt: int, text: str, key: str | None) -> str:
+    return text and _hash(f"{salt} {text.replace(key, '') if key else text}")
 
 
 def likeness(one: str, other: str) -> int:

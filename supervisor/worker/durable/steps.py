@@ -35,10 +35,10 @@ from supervisor.model.steps import MAX_SIGNALS, MAX_STEP_NAME_BYTES, Afresh, Sig
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import children, stored_errors
 from supervisor.worker.durable.branches import Branch, Tree, here, running
-from supervisor.worker.durable.call import BRANCH_END, TIMER, Ask, Call, Procedure, label_of
+from supervisor.worker.durable.call import BRANCH_END, TIMER, Call, Procedure, label_of
 from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
-from supervisor.worker.durable.function import StepFunction
+from supervisor.worker.durable.function import Invocation, StepFunction
 from supervisor.worker.durable.origin import Origin, digest_of
 from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.transaction import WorkerStepTransaction
@@ -73,6 +73,7 @@ class WorkerSteps:
         """The latest transaction whose block did not run, because an earlier run had committed it."""
         self.incurable: list[tuple[BaseException, str]] = []
         """Errors that each retry would raise again, and what a person can do about them."""
+        self._names: set[str] = set()  # those that are checked
         self._strangers: dict[Any, Branch] = {}
 
     # ---- what a handler calls
@@ -90,7 +91,8 @@ class WorkerSteps:
         """Run *function* once, or give what came of it in an earlier run."""
         if not callable(function):  # a coroutine, as of step("charge", charge(order))
             self.refuse(name, "give a function and its arguments: step(name, function, *args)")
-        self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
+        if type(attempts) is not int or attempts != 1:
+            self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:
             form = form_of(function)
         except Unstorable as error:
@@ -234,7 +236,7 @@ class WorkerSteps:
     def _first(self, calls: list[Call]) -> Procedure:
         for call in calls:
             call.receiver = calls[0].receiver
-        first = yield Ask(partial(self.conductor.ask, *calls))
+        first = yield self.conductor.ask(*calls)
         return Signal(first.name, self._signal(first))
 
     def _signal(self, call: Call) -> Any:
@@ -247,13 +249,13 @@ class WorkerSteps:
         yield from self.ask(call)
         step, run = call.stored, self.run
         try:
-            text = yield Ask(partial(children.whole, self.offers.steps, run, step.name, step.number, step.value or ""))
+            text = yield children.whole(self.offers.steps, run, step.name, step.number, step.value or "")
         except Exception as error:
-            yield Ask(partial(self.conductor.stop_at, call, error))
+            yield self.conductor.stop_at(call, error)
         try:
             return children.value(run, call.label, step.state, text, self.offers.handlers)
         except InvalidStep as error:
-            yield Ask(partial(self.conductor.stop_at, call, error))
+            yield self.conductor.stop_at(call, error)
         except Exception as error:
             call.error = error
             raise
@@ -261,9 +263,9 @@ class WorkerSteps:
     def ask(self, call: Call) -> Procedure:
         """Return when *call* is delivered, or when its function may run."""
         if not self.conductor.at_once(call):
-            yield Ask(partial(self.conductor.ask, call))
+            yield self.conductor.ask(call)
         elif call.delivered and call.lineage.calls % _BREATH == 0 and self._on_loop():
-            yield Ask(partial(asyncio.sleep, 0))
+            yield asyncio.sleep(0)
 
     def error_of(self, call: Call) -> BaseException:
         """What the failed *call* raises: the error itself in the run in which it happened, later one like it."""
@@ -279,11 +281,13 @@ class WorkerSteps:
 
     def new_call(self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None) -> Call:
         """Check and count a call of the present branch."""
-        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-        if name in (TIMER, BRANCH_END):
-            self.refuse(name, "the journal uses this name itself: choose another one")
+        if type(name) is not str or name not in self._names:
+            self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+            if name in (TIMER, BRANCH_END):
+                self.refuse(name, "the journal uses this name itself: choose another one")
+            self._names.add(name)
         self._check_place(name)
-        if (missing := self.unawaited.error()) is not None:
+        if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
             self.refuse(missing.step, missing.reason)
         caller, series = self._branch(), asking.get()
         branch = caller if series is None else series.branch
@@ -357,8 +361,8 @@ class WorkerSteps:
 
     def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
         """Carry out *procedure* in the current task."""
-        coroutine: Any = drive_async(self._received(call, procedure), _take_async)
-        coroutine.__name__, coroutine.__qualname__ = "step", f"Job.step({call.name!r})"
+        coroutine: Any = drive_async(self._received(call, procedure), _awaitable)
+        coroutine.__name__, coroutine.__qualname__ = "step", call.name  # for the names of branches, and for warnings
         return coroutine  # type: ignore[no-any-return]
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
@@ -390,8 +394,8 @@ class WorkerSteps:
                     self._tree.others.pop(receiver, None)
 
     def _take(self, what: Any) -> Any:
-        return self.conductor.finish(what.work()) if isinstance(what, Ask) else what.in_thread()
+        return what.in_thread() if type(what) is Invocation else self.conductor.finish(what)
 
 
-async def _take_async(what: Any) -> Any:
-    return await (what.work() if isinstance(what, Ask) else what.on_loop())
+def _awaitable(what: Any) -> Any:
+    return what.on_loop() if type(what) is Invocation else what

@@ -16,8 +16,9 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
@@ -87,12 +88,20 @@ class Store(Children, Protocol):
         ...
 
 
-class _Sent(NamedTuple):
+@dataclass(slots=True)
+class _Sent:
     """The notes of one call of `store`."""
 
     run: Run
     notes: Sequence[StepNote]
     stored: asyncio.Future[None]
+    answered: bool = False
+
+    def answer(self, error: Exception | None = None) -> None:
+        """Let the call return, or raise *error*."""
+        self.answered = True
+        if not self.stored.done():
+            self.stored.set_result(None) if error is None else self.stored.set_exception(error)
 
 
 class StepStore:
@@ -140,15 +149,17 @@ class StepStore:
             DatabaseUnavailable: The run was asked to stop before the database had answered.
             InvalidStep: The database refuses them for good.
         """
-        stored: asyncio.Future[None] = self.loop.create_future()
-        self._waiting.append(_Sent(run, notes, stored))
+        sent = _Sent(run, notes, self.loop.create_future())
+        self._waiting.append(sent)
         if self._sending is None:
             self._sending = asyncio.Task(self._send())  # past the task factory: it is no branch of this run
         try:
-            await asyncio.shield(stored)
+            await sent.stored
         except asyncio.CancelledError:
-            await asyncio.wait([stored])
-            stored.exception()  # the run ends in any case
+            if not sent.answered:  # this costs less than a shield around each step
+                sent.stored = self.loop.create_future()
+                await asyncio.wait([sent.stored])
+                sent.stored.exception()  # the run ends in any case
             raise
 
     async def _send(self) -> None:
@@ -163,9 +174,9 @@ class StepStore:
             self._sending = None
             left, self._waiting = [*batch, *self._waiting], []
             for one in left:
-                if not one.stored.done():  # a handler has cancelled all tasks of the worker
+                if not one.answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
-                    one.stored.set_exception(stopped)
+                    one.answer(stopped)
 
     def _next_batch(self) -> list[_Sent]:
         """The next notes, with each job once: one statement cannot write a row twice."""
@@ -180,7 +191,7 @@ class StepStore:
 
     async def _send_batch(self, batch: list[_Sent]) -> None:
         since = time.monotonic()
-        while batch := [one for one in batch if not one.stored.done()]:
+        while batch := [one for one in batch if not one.answered]:
             session, notes = self._session(), [note for one in batch for note in one.notes]
             try:
                 kept = await self._link.call(partial(self._store, session, notes))
@@ -191,16 +202,16 @@ class StepStore:
                 self._delayed(error)
                 for one in batch:
                     if one.run.stop_reason is not None:
-                        one.stored.set_exception(_unavailable(error))
+                        one.answer(_unavailable(error))
                 await asyncio.sleep(_AGAIN_S)
                 continue
             index = 0
             for one in batch:
                 if index in kept:
-                    one.stored.set_result(None)
+                    one.answer()
                     self._count(one)
                 elif self._is_lost(one.run, session):
-                    one.stored.set_exception(LeaseLost(one.run.job.id))
+                    one.answer(LeaseLost(one.run.job.id))
                 index += len(one.notes)
             if len(kept) < index:
                 await asyncio.sleep(_MOVED_S)
@@ -214,15 +225,15 @@ class StepStore:
         for one in batch:
             step = one.notes[0].step
             ran = "it has run, but " if step.state == "done" and one.notes[0].ran_s is not None else ""
-            one.stored.set_exception(_refusal(one.run, label_of(step), f"{ran}the database refuses to store it", error))
+            one.answer(_refusal(one.run, label_of(step), f"{ran}the database refuses to store it", error))
 
     def _count(self, sent: _Sent) -> None:
-        for note in sent.notes:
-            if note.ran_s is not None and note.step.kind != "branch" and note.step.name != TIMER:
-                if note.step.state == "done":
-                    self._ended(sent.run, note.step.kind, "done")
-                elif note.step.kind in WAITS or (note.error is not None and note.step.failures):
-                    self._ended(sent.run, note.step.kind, "failed")
+        for _, _, step, error, ran_s, _ in sent.notes:
+            if ran_s is not None and step.kind != "branch" and step.name != TIMER:
+                if step.state == "done":
+                    self._ended(sent.run, step.kind, "done")
+                elif step.kind in WAITS or (error is not None and step.failures):
+                    self._ended(sent.run, step.kind, "failed")
 
     def _is_lost(self, run: Run, session: int) -> bool:
         """Whether *run* has lost its job, because the database has refused a write of it for *session*.

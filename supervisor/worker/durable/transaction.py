@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from functools import partial
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +25,7 @@ from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.worker.durable import stored_errors
-from supervisor.worker.durable.call import Ask, Call, Procedure
+from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
 from supervisor.worker.durable.skipped_block import has_jumped, stale_variable
 from supervisor.worker.transactions import HandlerTransaction
@@ -157,23 +156,23 @@ class WorkerStepTransaction(HandlerTransaction):
         if self._accepted and error is not None and (sqlstate(error) or "08")[:2] in ("08", "57"):
             if isinstance(error, asyncio.CancelledError):
                 conductor.halt(Waiting(), Outcome("snoozed", None, 0.0))
-            yield Ask(partial(conductor.stop_at, call, error))
+            yield conductor.stop_at(call, error)
         elif isinstance(error, LeaseLost | InvalidStep | InDoubt):
-            yield Ask(partial(conductor.stop_at, call, error))
+            yield conductor.stop_at(call, error)
         elif isinstance(error, Exception | SystemExit):
             call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))
             call.ends("failed", stored_errors.encode(error), ran_s, Outcome.failed(error).error)
             call.error = error
         elif error is not None:
             if not isinstance(error, GeneratorExit):
-                yield Ask(partial(conductor.give_up, call))
+                yield conductor.give_up(call)
             return
         elif self._accepted:
             call.has_row = True
             self._transactions.step_ended(self._run, "transaction", "done")
         else:  # the handler has rolled it back on purpose, by psycopg.Rollback
             call.ends("done", self._text(), ran_s)
-        yield Ask(partial(conductor.end, call))
+        yield conductor.end(call)
         if error is None:
             self._read_value()
 

@@ -28,7 +28,7 @@ class Unawaited:
     def __init__(self, conductor: Conductor) -> None:
         self._of = conductor
         self._open = conductor.tree.unawaited
-        self._thrown_away: Call | None = None
+        self.thrown_away: Call | None = None
 
     def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Note that *coroutine* is handed out for *call*."""
@@ -46,11 +46,11 @@ class Unawaited:
     def _gone(self, key: int, _: object) -> None:
         call, upsets, _ = self._open.pop(key, (None, 0, None))
         if call is not None and upsets == self._upsets and running.get(here()) is call.branch:
-            self._thrown_away = self._thrown_away or call
+            self.thrown_away = self.thrown_away or call
 
     def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
         """The error for a missing `await`, if there is one. *at_the_end* counts the coroutines that are kept, too."""
-        call = self._thrown_away
+        call = self.thrown_away
         if call is None and at_the_end:
             call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._upsets), None)
         if call is None:
