@@ -1,0 +1,99 @@
+"""Steps that release 0.2.0 has stored: they are not repeated, and their values are not mixed up."""
+
+import asyncio
+import json
+
+import pytest
+
+from supervisor import Job
+from tests.db.shared import shares_db
+from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+def handed_over(stage, function, *steps):
+    """Run *function* for a job whose *steps* (name, number, kind, value or error) that release has stored."""
+
+    async def order(job: Job):
+        return await (job.wait_for("handed over") if job.token == 1 else function(job))
+
+    conn = stage.start(order).conn
+    conn.execute("delete from supervisor.step")
+    for place, (name, number, kind, value) in enumerate(steps, 1):
+        failed = isinstance(value, Exception)
+        conn.execute(
+            "insert into supervisor.step (job_id, name, number, place, kind, state, value, failures, last_error) "
+            "values (%s, %s, %s, %s, %s, %s, %s, %s, %s)",
+            [
+                *(stage.id, name, number, place, kind),
+                *(("begun", None, 1, f"ValueError: {value}") if failed else ("done", json.dumps(value), 0, None)),
+            ],
+        )
+    conn.execute("update supervisor.job set run_at = now()")
+    return stage.go().finish()
+
+
+def test_a_loop_goes_on_after_its_stored_steps(stage):
+    async def order(job):
+        values = [await job.step("ship", stage.do, number) for number in range(3)]
+        await job.sleep("rest", 60)
+        return values
+
+    assert handed_over(stage, order, ("ship", 1, "step", "a"), ("ship", 2, "step", "b")).result == ["a", "b", "2"]
+    assert stage.effects == ["2"]
+
+
+@pytest.mark.parametrize("in_tasks", [False, True])
+def test_of_steps_side_by_side_only_the_lost_one_runs(stage, in_tasks):
+    async def order(job):
+        async def one(number):
+            return await job.step("ship", stage.do, number)
+
+        values = await asyncio.gather(*(one(n) if in_tasks else job.step("ship", stage.do, n) for n in range(3)))
+        await job.sleep("rest", 60)
+        return values
+
+    assert handed_over(stage, order, ("ship", 1, "step", "a"), ("ship", 3, "step", "c")).result == ["a", "1", "c"]
+    assert stage.effects == ["1"]
+
+
+def test_values_that_branches_may_have_got_in_any_order_stop_the_job(stage):
+    async def order(job):
+        async def one(who):
+            await job.step(f"look up {who}", str)
+            return await job.step("charge", stage.do, who)
+
+        return await asyncio.gather(one("ann"), one("bob"))
+
+    steps = [("look up ann", 1, "step", ""), ("look up bob", 1, "step", ""), ("charge", 1, "step", "bob")]
+    assert "has not stored which use was whose" in handed_over(stage, order, *steps).error("step")
+    assert stage.effects == []
+
+
+def test_an_error_after_which_the_handler_went_on_is_raised_again(stage):
+    async def order(job):
+        try:
+            return await job.step("ship", stage.do, "ship")
+        except ValueError as error:
+            return f"{await job.step('refund', stage.do, 'refund')}: {error}"
+
+    steps = [("ship", 1, "step", ValueError("no courier")), ("refund", 1, "step", "refunded")]
+    assert (handed_over(stage, order, *steps).result, stage.effects) == ("refunded: no courier", [])
+
+
+def test_an_error_that_has_ended_the_attempt_is_tried_again(stage):
+    async def order(job):
+        return await job.step("ship", stage.do, "ship")
+
+    assert handed_over(stage, order, ("ship", 1, "step", ValueError("no courier"))).result == "ship"
+
+
+def test_a_transaction_that_was_rolled_back_before_one_that_committed_stops_the_job(stage):
+    async def order(job):
+        async with job.step_transaction("debit"):
+            stage.do("debit")
+
+    assert "rolled back" in handed_over(stage, order, ("debit", 2, "transaction", None)).error("step")
+    assert stage.effects == []
