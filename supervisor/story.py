@@ -55,7 +55,7 @@ _DEAD: Final = {
     "unknown_kind": "dead: no worker had a handler for it in time",
     "no_key": "dead: no worker had the key of its payload in time",
     "in_doubt": "dead: it is unknown whether a step has happened; `supervisor jobs answer` settles that",
-    "step": "dead: a step cannot be stored or read back",
+    "step": "dead: a step cannot be run, stored, or matched with an earlier run",
     "handled": "dead: its handler acted on the error of a step and then failed, so a retry would end in the same way",
     "signal": "dead: a signal did not come in time",
     "jobs": "dead: jobs that it has gathered failed",

@@ -403,7 +403,7 @@ class Conductor:
         if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
             await self.notes.flush()
         for call in starting:
-            if call.future is not None and not call.future.done() and not self.must_stop():
+            if call.future is not None and not call.future.done() and self.halted is None and not self.must_stop():
                 self.running.add(call)
                 call.future.set_result(call)
         return bool(ended or starting)

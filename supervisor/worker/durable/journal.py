@@ -80,10 +80,10 @@ class Journal:
     def claim(self, call: Call) -> bool:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
         entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
-        if entry is None:
-            numbered = None if self._numbered is None else self._numbered.claim(call)
+        if self._numbered is not None and self._numbered.count(call) and entry is None:
+            numbered = self._numbered.claim(call)
             return numbered is not None and self._give(call, numbered)
-        return entry.open and entry.origin.digest == call.digest and self._take(call, entry)
+        return entry is not None and entry.open and entry.origin.digest == call.digest and self._take(call, entry)
 
     def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
         """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""

@@ -31,15 +31,19 @@ class NumberedSteps:
         self._uses: Counter[str] = Counter()
         self._users: defaultdict[str, set[Branch]] = defaultdict(set)
 
-    def claim(self, call: Call) -> StoredStep | None:
-        """The step that has the number of *call*; None if there is none. Raises Unsure."""
-        steps = self._by_name.get(call.name)
-        if steps is None or call in self._numbers:
-            return None
+    def count(self, call: Call) -> bool:
+        """Give *call* its number, also if it has a step with an origin. False if it needs none, or has one already."""
+        if call.name not in self._by_name or call in self._numbers:
+            return False
         users = self._users[call.name]
         users.add(call.branch)
         self._uses[call.name] += 1
-        number = self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.name]
+        self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.name]
+        return True
+
+    def claim(self, call: Call) -> StoredStep | None:
+        """The step that has the number of *call*; None if there is none. Raises Unsure."""
+        steps, users, number = self._by_name[call.name], self._users[call.name], self._numbers[call]
         step = steps.get(number)
         if len(users) > 1 and not call.waits and self._races(call):
             done = [one.value for one in steps.values() if one.state == "done"]
