@@ -1,0 +1,115 @@
+"""Run random handlers durably and in memory. Exits with 1 if one is wrong, or if over 1 % are refused."""
+
+import argparse
+import atexit
+import logging
+import os
+import random
+import subprocess
+import sys
+import threading
+import time
+import warnings
+
+from tests.durable.programs.drained import Cuts, Drained
+from tests.durable.programs.figures import Figures
+from tests.durable.programs.generate import generate
+from tests.durable.programs.judge import judge
+from tests.durable.programs.served import serve
+from tests.durable.programs.shrink import shrink
+from tests.durable.programs.source import source
+from tests.support import proc
+from tests.support.database import Database
+from tests.support.servers import Servers
+from tests.upgrade.releases import previous
+
+_RANDOM_CUTS = 4
+"""How many jobs with random cuts a program gets, beside those with each cut, when it is looked at closely."""
+
+
+def _asked():
+    words = argparse.ArgumentParser(prog="python -m tests.durable", description=__doc__)
+    words.add_argument("--programs", type=int, default=300)
+    words.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6), help="default: random")
+    words.add_argument("--only", type=int, nargs="+", help="only the programs of these numbers, cut at every point")
+    words.add_argument("--everywhere", type=int, default=100, help="one of so many programs is cut at every point")
+    words.add_argument("--service", action="store_true", help="on a service, with kills, stops and cancels")
+    words.add_argument("--previous", action="store_true", help="against the published release")
+    words.add_argument("--show", type=int, default=3, help="how many wrong and how many refused programs are printed")
+    words.add_argument("--shrink-s", type=float, default=30, help="how long each of these is made smaller")
+    words.add_argument("--hangs-s", type=float, default=30, help="a job that takes so long without a service is wrong")
+    words.add_argument("--pg", default="18")
+    words.add_argument("--unpacked", action="store_true", help=argparse.SUPPRESS)
+    return words.parse_args()
+
+
+def main() -> int:
+    asked = _asked()
+    if asked.previous and not asked.unpacked:
+        command = [sys.executable, "-m", "tests.durable", *sys.argv[1:], "--unpacked"]
+        return subprocess.run(command, cwd=previous().root).returncode
+    print(f"seed      {asked.seed}", flush=True)
+    logging.disable()  # programs fail on purpose, and leave tasks behind
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+    threading.excepthook = lambda _: None  # a thread that fails leaves no value, so its program is wrong
+    proc.adopt_orphans()
+    numbers = asked.only or range(asked.programs)
+    programs = {number: generate(asked.seed, number, previous=asked.previous) for number in numbers}
+    servers, began = Servers(), time.monotonic()
+    try:
+        server = servers.get(asked.pg)
+        drained = Drained(Database.create(server), asked.hangs_s, previous=asked.previous)
+        figures = _served(asked, programs, server) if asked.service else _drained(asked, programs, drained)
+        print(f"{figures.text()}\ntook      {time.monotonic() - began:.0f} s", flush=True)
+        for verdicts in (figures.wrong, figures.refused):
+            for number, verdict in list(verdicts.items())[: asked.show]:
+                smallest = _smallest(programs[number], verdict, drained, asked.shrink_s)
+                print(f"\n---- --seed {asked.seed} --only {number}\n{smallest.text()}", flush=True)
+        drained.close()
+    finally:
+        servers.close()
+    return 0 if figures.good else 1
+
+
+def _drained(asked, programs, drained):
+    figures = Figures()
+    for number, program in programs.items():
+        rng, text = random.Random(f"cuts {asked.seed} {number}"), source(program)
+        jobs = [drained.run(text, Cuts.random(rng))]
+        if asked.only or number % asked.everywhere == 0:
+            jobs += drained.everywhere(text, rng)
+        figures.add(number, map(judge, jobs))
+    return figures
+
+
+def _served(asked, programs, server):
+    sources = {number: source(program) for number, program in programs.items()}
+    jobs, faults = serve(Database.create(server), sources, random.Random(asked.seed), previous=asked.previous)
+    figures = Figures(faults=faults)
+    for number, job in jobs.items():
+        figures.add(number, [judge(job)])
+    return figures
+
+
+def _smallest(program, verdict, drained, limit_s):
+    """The verdict on the smallest part of *program* that gets the same word without a service; else *verdict*."""
+    found, rng = [verdict], random.Random(0)
+
+    def jobs(text):
+        yield from (drained.run(text, Cuts.random(rng)) for _ in range(_RANDOM_CUTS))
+        yield from drained.everywhere(text, rng)
+
+    def is_alike(smaller):
+        alike = next((one for one in map(judge, jobs(source(smaller))) if one.word == verdict.word), None)
+        found.append(alike or found[-1])
+        return alike
+
+    shrink(program, is_alike, limit_s)
+    return found[-1]
+
+
+if __name__ == "__main__":
+    code = main()
+    # Python would wait for the threads of a program that hangs.
+    atexit._run_exitfuncs()
+    os._exit(code)

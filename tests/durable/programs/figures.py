@@ -1,0 +1,58 @@
+"""The sum of many verdicts."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from tests.durable.programs.judge import Verdict
+
+MOST_REFUSED = 0.01
+
+
+@dataclass
+class Figures:
+    """A program counts as wrong, or else as refused, if one of its jobs was."""
+
+    programs: int = 0
+    jobs: int = 0
+    runs: int = 0
+    effects: int = 0
+    dead: int = 0
+    faults: Counter = field(default_factory=Counter)
+    wrong: dict[int, Verdict] = field(default_factory=dict)
+    refused: dict[int, Verdict] = field(default_factory=dict)
+
+    def add(self, number, verdicts):
+        self.programs += 1
+        for verdict in verdicts:
+            job = verdict.job
+            self.jobs += 1
+            self.runs += sum(one.what == "run" for one in job.events)
+            self.effects += len(job.of("call")) + len(job.rows)
+            self.dead += verdict.word == "right" and job.status == "dead"
+            self.faults["killed runs"] += len(job.killed)
+            self.faults.update(cut.partition(" after ")[0] for cut in job.cuts if cut.startswith(("cancel", "drain")))
+            if verdict.word != "right":
+                getattr(self, verdict.word).setdefault(number, verdict)
+        if number in self.wrong:
+            self.refused.pop(number, None)
+
+    @property
+    def good(self):
+        return not self.wrong and len(self.refused) <= MOST_REFUSED * self.programs
+
+    def text(self):
+        return "\n".join(
+            [
+                f"programs  {self.programs}",
+                f"jobs      {self.jobs} ({self.dead} dead, as their program raises in memory)",
+                f"effects   {self.effects}",
+                f"runs      {self.runs}",
+                f"cuts      {self.runs - self.jobs} (waits, failures, and {dict(self.faults)})",
+                f"wrong     {len(self.wrong)}{_some(self.wrong)}",
+                f"refused   {len(self.refused)}{_some(self.refused)}",
+            ]
+        )
+
+
+def _some(verdicts):
+    return f" (numbers {', '.join(map(str, list(verdicts)[:30]))})" if verdicts else ""

@@ -1,0 +1,195 @@
+"""Runs programs on a service.
+
+    Batch    enqueues programs, sends their late signals, retries the dead ones once, and collects what became of them
+    serve    a batch on a service whose workers are killed, which is stopped and started, and whose jobs are cancelled
+
+Elsewhere: the chaos run has a batch under its own faults (tests/chaos/programs.py).
+"""
+
+import os
+import random
+import shutil
+import signal as signals
+import tempfile
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
+from pathlib import Path
+
+from supervisor import cancel_jobs, enqueue_many, result_of, retry_jobs, signal
+from tests.durable.programs import world
+from tests.durable.programs.handlers import job_of
+from tests.durable.programs.judge import Observed
+from tests.support.service import Service
+
+HANDLERS = "tests.durable.programs.handlers"
+_SHORT_S = 0.1
+_FIND_AFTER_S = 0.2
+_AT_ONCE = 25
+_STILL_S = 60.0
+"""If no job ends for so long, those that are left never will."""
+
+_JOBS = """
+select id, status::text, last_error,
+       (select d.reason from supervisor.dead_letter d where d.id = j.id)
+  from supervisor.jobs j where kind in ('program.async', 'program.plain')
+"""
+
+
+class Batch:
+    """Programs on the database *db*. Each method may be repeated after an error of the connection."""
+
+    def __init__(self, db, *, previous=False):
+        self._db = db
+        self._find_after_s = None if previous else _FIND_AFTER_S
+        self._ledgers = Path(tempfile.mkdtemp(prefix="programs-"))
+        self._added = {}
+        self._unsent = []
+        self._retried = {}
+        db.execute(world.TABLE)
+
+    def close(self):
+        shutil.rmtree(self._ledgers)
+
+    def add(self, conn, number, source):
+        trial = str(self._ledgers / str(number))
+        self._unsent += [(time.monotonic() + random.uniform(0, 1.5), trial, name) for name in world.LATE_SIGNALS]
+        with conn.transaction():
+            signal(conn, f"{trial} early", "early")
+            [(job, _)] = enqueue_many(conn, [job_of(source, trial, _SHORT_S, self._find_after_s)])
+            self._added[job] = number, source, trial
+
+    def send_signals(self, conn, *, early=False):
+        """Send the late signals whose time has come, or all of them."""
+        for one in [one for one in self._unsent if early or one[0] <= time.monotonic()]:
+            signal(conn, f"{one[1]} {one[2]}", one[2])
+            self._unsent.remove(one)
+
+    def living(self):
+        rows = self._db.rows("select id from supervisor.job where kind in ('program.async', 'program.plain')")
+        return [job for (job,) in rows]
+
+    def retry(self, conn):
+        """Retry each cancelled job, and each dead one once. Returns how many there were."""
+        ended = self._db.rows(
+            "select id, status::text, reason, last_error from supervisor.dead_letter"
+            " where kind in ('program.async', 'program.plain') and (status = 'cancelled' or id <> all (%s::bigint[]))",
+            [list(self._retried)],
+        )
+        for job, status, reason, error in ended:
+            retry_jobs(conn, [job])
+            if status == "dead":
+                self._retried[job] = error if reason == "step" else None
+        return len(ended)
+
+    def finish(self, conn, revive=lambda: None):
+        """Return when all jobs have ended, or none ends any more."""
+        least, moved = None, time.monotonic()
+        while time.monotonic() - moved < _STILL_S:
+            revive()
+            self.send_signals(conn)
+            left = len(self.living())
+            if not self.retry(conn) and not left:
+                return
+            if least is None or left != least:
+                least, moved = left, time.monotonic()
+            time.sleep(0.1)
+
+    def observed(self, killed):
+        """What became of each program, by its number. *killed* picks from the events that begin the runs of a job."""
+        rows = defaultdict(list)
+        for trial, label, x in self._db.rows("select trial, label, x from program_effect"):
+            rows[trial].append((label, x))
+        found, conn = {}, self._db.connect()
+        for job, status, error, reason in self._db.rows(_JOBS):
+            number, source, trial = self._added[job]
+            events = world.FileLedger(trial).events()
+            value = result_of(conn, job, timeout=10) if status == "done" else None
+            runs = [one for one in events if one.what == "run"]
+            found[number] = Observed(
+                source, events, rows[trial], status, value, reason, error, killed(runs),
+                refused_before=self._retried.get(job),
+            )  # fmt: skip
+        return found
+
+
+def serve(db, sources, rng, *, previous=False):
+    """Run *sources*, which are by number. Returns what became of each, and how many faults of each sort there were."""
+    batch, faults = Batch(db, previous=previous), _Faults(db, rng)
+    conn, waiting = db.connect(), list(sources.items())[::-1]
+    try:
+        faults.start()
+        moved = time.monotonic()
+        while time.monotonic() - moved < _STILL_S and (waiting or len(faults.done) < len(_Faults.SHARES)):
+            living = batch.living()
+            for _ in range(min(len(waiting), _AT_ONCE - len(living))):
+                batch.add(conn, *waiting.pop())
+                moved = time.monotonic()
+            for _ in range(rng.randint(1, 5)):
+                time.sleep(0.1)
+                batch.send_signals(conn)
+                batch.retry(conn)
+            faults.next(conn, batch.living())
+        batch.finish(conn)
+        faults.stop()
+        found = batch.observed(faults.killed)
+        return {
+            number: found.get(number) or Observed(sources[number], [], [], "lost") for number in sources
+        }, faults.done
+    finally:
+        faults.service.close()
+        batch.close()
+
+
+class _Faults:
+    """A service, and what is done to it."""
+
+    SHARES = (("kill", 10), ("cancel and retry", 10), ("stop and start", 1))
+
+    def __init__(self, db, rng):
+        self.done = Counter()
+        self._db = db
+        self._rng = rng
+        self._kills = {}
+        self.service = self._service()
+
+    def _service(self):
+        return Service(
+            self._db, handlers=HANDLERS, root=Path.cwd(), processes=2, concurrency=10, retry_base_s=0.02,
+            retry_cap_s=0.2, restart_budget=10_000,
+        )  # fmt: skip
+
+    def start(self):
+        self.service.start()
+        self.service.wait_ready(60)
+
+    def stop(self):
+        assert self.service.stop(signals.SIGTERM) == 0, self.service.tail()
+
+    def next(self, conn, living):
+        """Each sort comes once at first, so that a short run has them all."""
+        names, shares = zip(*self.SHARES, strict=True)
+        [name] = [name for name in names if name not in self.done][:1] or self._rng.choices(names, shares)
+        if name == "kill":
+            if not (workers := self.service.worker_pids()):
+                return
+            pid = self._rng.choice(workers)
+            self._kills[pid] = time.monotonic()
+            with suppress(ProcessLookupError):
+                os.kill(pid, signals.SIGKILL)
+        elif name == "cancel and retry":
+            cancel_jobs(conn, self._rng.sample(living, min(3, len(living))))
+        else:
+            self.stop()
+            self.service.close()
+            self.service = self._service()
+            self.start()
+        self.done[name] += 1
+
+    def killed(self, runs):
+        """A run counts as killed if its worker was, before the next run began. A stop or a cancel excuses nothing."""
+        next_began = [one.value[1] for one in runs[1:]] + [float("inf")]
+        never = float("inf")
+        return {
+            one.run for one, end in zip(runs, next_began, strict=False) if self._kills.get(one.value[0], never) < end
+        }

@@ -1,0 +1,357 @@
+"""A program as Python source: a function `program(job, w, round, x)`, where `w` is a World.
+
+Each branch passes one number `x` from statement to statement. Each effect gets it, and the program returns it. So a
+value that reaches the wrong place changes all that follows.
+
+Always true: an effect has a label that no other effect of the job has: its branch, a colon, its statement, and the
+counters of the loops around it. The statement of a compensation begins with "undo".
+
+Elsewhere: the names that the source uses (world.py).
+"""
+
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from tests.durable.programs.tree import ALWAYS, Program, walk
+
+_CONCURRENT = ("together", "pool", "task")
+
+
+class _At(NamedTuple):
+    branch: str = "main"
+    counters: tuple[str, ...] = ()
+    x: str = "x"
+    undo: bool = False
+    items: tuple[str, ...] = ()
+    """The counters that no task is bound to: another one may get them in the next run."""
+
+    def label(self, node, end=""):
+        return _text(f"{self.branch}:{'undo' * self.undo}{node.number}{_counted(self.counters)}{end}")
+
+    def counting(self, counter):
+        return self._replace(counters=(*self.counters, counter))
+
+
+def source(program: Program) -> str:
+    return _Writer(program.plain).program(program)
+
+
+def _counted(counters):
+    return "".join(f".{{{counter}}}" for counter in counters)
+
+
+def _text(text):
+    return f'f"{text}"' if "{" in text else f'"{text}"'
+
+
+def _fails(node):
+    return "ALWAYS" if node["fails"] == ALWAYS else node["fails"]
+
+
+class _Writer:
+    def __init__(self, plain):
+        self.plain = plain
+        self.async_, self.await_ = ("", "") if plain else ("async ", "await ")
+        self.lines = []
+        self.depth = 0
+
+    def program(self, program):
+        with self.suite(f"{self.async_}def program(job, w, round, x):"):
+            self.block(program.body, _At(counters=("round",) * bool(program.restarts)))
+            if program.restarts:
+                with self.suite(f"if round < {program.restarts}:"):
+                    self.line("job.restart(**w.arguments, round=round + 1, x=x)")
+            self.line("return x")
+        return "\n".join(self.lines) + "\n"
+
+    def line(self, text):
+        self.lines.append("    " * self.depth + text)
+
+    @contextmanager
+    def suite(self, head):
+        self.line(head)
+        self.depth += 1
+        before = len(self.lines)
+        yield
+        if len(self.lines) == before:
+            self.line("pass")
+        self.depth -= 1
+
+    def block(self, block, at):
+        for node in block:
+            getattr(self, f"{node.kind}_")(node, at)
+
+    # ---- leaves
+
+    def name(self, node, at, *, has_arguments=False):
+        """A step without arguments has its item in its name: nothing else tells the uses of a pool apart."""
+        name = f"{node.kind} {node['name'] or node.number}"
+        return _text(name if has_arguments else name + _counted(at.items))
+
+    def step_call(self, node, at, fails=None):
+        name = self.name(node, at, has_arguments=True)
+        function = "w.call" if self.plain == bool(node["other_colour"]) else "w.call_plain"
+        label = f"Hidden({at.label(node)})" if node["hidden"] and not at.items else at.label(node)
+        arguments = [label, at.x, fails or _fails(node) or 0, None, "w.clock()" if node["clock"] else None]
+        if node["guard"] == "key inside":
+            function, arguments[3] = f"{function}_with_key", name
+        elif node["guard"] == "key as argument":
+            arguments[3] = f"job.step_key({name})"
+        while not arguments[-1]:
+            arguments.pop()
+        given = ", ".join(map(str, arguments))
+
+        def bound(function):
+            if node["bound"] == "lambda" and node["guard"] != "key as argument":
+                return f"lambda {', '.join(f'{one}={one}' for one in (at.x, *at.counters))}: {function}({given})"
+            return f"partial({function}, {given})" if node["bound"] else function
+
+        words = [name, bound(function), *([] if node["bound"] else [given])]
+        if node["guard"] == "find":
+            words.append(f"find={bound('w.find')}, **FIND_AFTER")
+        if node["attempts"]:
+            words.append(f"attempts={node['attempts']}, backoff={'PAUSE' if node['pauses'] else 'AT_ONCE'}")
+        return f"job.step({', '.join(words)})"
+
+    def step_(self, node, at, fails=None):
+        self.line(f"{at.x} = w.saw({at.label(node)}, {self.await_}{self.step_call(node, at, fails)})")
+
+    def transaction_(self, node, at, fails=None):
+        step, label = f"step{node.number}", at.label(node)
+        self.line(f"{step} = job.step_transaction({self.name(node, at)})")
+        with self.suite(f"{self.async_}with {step} as conn:"):
+            self.line(f"{self.await_}conn.execute(INSERT, [w.trial, {label}, {at.x}])")
+            self.line(f"{step}.value = w.wrote({label}, {at.x}, {fails or _fails(node) or 0})")
+        self.line(f"{at.x} = w.saw({label}, {step}.value)")
+
+    def again_(self, node, at):
+        counter = f"i{node.number}"
+        inner = at.counting(counter)
+        with self.suite(f"for {counter} in range(3):"):
+            with self.suite("try:"):
+                write = self.transaction_ if node["transaction"] else self.step_
+                write(node, inner, f"int({counter} < {node['failures'] or 0})")
+                self.line("break")
+            with self.suite("except Boom as error:"):
+                self.line(f"{at.x} = mix({at.x}, w.saw({inner.label(node)}, told(error)))")
+
+    def sleep_call(self, node, at):
+        times = f"{1 + node['longer']} * " if node["longer"] else ""
+        return f"job.sleep({self.name(node, at)}, {times}SHORT)"
+
+    def sleep_(self, node, at):
+        self.line(self.await_ + self.sleep_call(node, at))
+
+    def wait_(self, node, at):
+        call = f'job.wait_for(w.signal("{node["signal"]}"), timeout={node["timeout"]})'
+        self.waited(node, at, f"{self.await_}{call}")
+
+    def first_(self, node, at):
+        signals = ", ".join(f'w.signal("{signal}")' for signal in node["signals"])
+        self.waited(node, at, f"w.first({self.await_}job.wait_for_first([{signals}], timeout={node['timeout']}))")
+
+    def waited(self, node, at, value):
+        self.line(f"w.race({at.label(node)})")
+        seen = f"{at.x} = mix({at.x}, w.saw({at.label(node)}, "
+        if node["timeout"] != "SHORT" or node["uncaught"]:
+            self.line(f"{seen}{value}))")
+            return
+        with self.suite("try:"):
+            self.line(f"{seen}{value}))")
+        with self.suite("except SignalTimeout:"):
+            self.line(f'{seen}"timeout"))')
+
+    def children_(self, node, at):
+        child = f"w.child({at.label(node, '/{k}')}, {at.x}, {_fails(node) or 0})"
+        jobs = f"[{child} for k in range({node['count'] or 0})]"
+        self.line(f"{at.x} = mix({at.x}, {self.await_}job.gather({self.name(node, at)}, {jobs}))")
+
+    def dawdle_(self, node, at):
+        if self.plain:
+            self.line("w.dawdle_plain()")
+        else:
+            self.line("await asyncio.to_thread(w.dawdle_plain)" if node["thread"] else "await w.dawdle()")
+
+    def hang_call(self, node, at):
+        return 'job.wait_for(w.signal("never"))' if node["signal"] else f"job.sleep({self.name(node, at)}, LONG)"
+
+    def hang_(self, node, at):
+        if not node.blocks[0]:
+            self.line(f"await {self.hang_call(node, at)}")
+            return
+        with self.suite("try:"):
+            self.line(f"await {self.hang_call(node, at)}")
+        with self.suite("finally:"):
+            self.block(node.blocks[0], at._replace(undo=True))
+
+    # ---- in one branch
+
+    def loop_(self, node, at):
+        with self.suite(f"for i{node.number} in range({1 + (node['more'] or 0)}):"):
+            self.block(node.blocks[0], at.counting(f"i{node.number}"))
+
+    def if_(self, node, at):
+        with self.suite(f"if {at.x} % 2:"):
+            self.block(node.blocks[0], at)
+        if node.blocks[1]:
+            with self.suite("else:"):
+                self.block(node.blocks[1], at)
+
+    def try_(self, node, at):
+        """How far a cancelled body came is open, so what follows an error depends on `x` from before the body."""
+        body, undo, cleanup = node.blocks
+        before = f"x{node.number}"
+        self.line(f"{before} = {at.x}")
+        with self.suite("try:"):
+            self.block(body, at)
+        if node["catches"]:
+            star = "*" * any(one["how"] == "group" for one in walk(body))
+            one_error = not any(one.kind in _CONCURRENT for one in walk(body))
+            with self.suite(f"except{star} ERRORS as error:"):
+                told = "told(error)" if one_error else '"failed"'
+                seen = told if node["raises_again"] else f"w.saw({at.label(node)}, {told})"
+                self.line(f"{at.x} = mix({before}, {seen})")
+                self.block(undo, at._replace(undo=True))
+                if node["raises_again"]:
+                    self.line("raise")
+            with self.suite("else:"):
+                self.line(f'w.saw({at.label(node)}, "no error")')
+        if cleanup or not node["catches"]:
+            with self.suite("finally:"):
+                self.block(cleanup, at._replace(undo=True, x=before))
+
+    def timeout_(self, node, at):
+        before, after = f"x{node.number}", node["after"] or "LONG"
+        self.line(f"{before} = {at.x}")
+        call = self.branch(node, 0, at) if node["wait_for"] else None
+        self.line(f"w.race({at.label(node)})")
+        with self.suite("try:"):
+            if call:
+                self.line(f"{at.x} = mix(await asyncio.wait_for({call}, {after}))")
+            else:
+                with self.suite(f"async with asyncio.timeout({after}):"):
+                    self.block(node.blocks[0], at)
+            self.line(f'w.saw({at.label(node)}, "in time")')
+        with self.suite("except TimeoutError:"):
+            self.line(f'{at.x} = mix({before}, w.saw({at.label(node)}, "timeout"))')
+
+    # ---- in several branches
+
+    def branch(self, node, index, at, *, counter=None, loose=False):
+        """Define a function for a block of *node*, and return its call. With *counter*, the call needs a `k`."""
+        block, name = node.blocks[index], f"branch{node.number}{'abcd'[index]}"
+        own = (counter,) if counter else ()
+        inner = at._replace(branch=name + _counted(at.counters + own), counters=at.counters + own)
+        if node["bare"] and not (self.plain or counter or node["semaphore"]) and len(block) == 1:
+            [only] = block
+            if only.kind in ("step", "sleep", "hang") and not any(only.blocks):
+                return getattr(self, f"{only.kind}_call")(only, inner)
+        inner = inner._replace(x="x", items=at.items + own * loose)
+        # A branch may outlive its turn of a loop, so it binds what the loop changes.
+        kept = [*at.counters, *([f"room{node.number}"] if node["semaphore"] else [])]
+        with self.suite(f"{self.async_}def {name}({', '.join(['x', *own, *(f'{one}={one}' for one in kept)])}):"):
+            if node["semaphore"]:
+                if node["bare"]:
+                    self.line("w.dawdle_plain()" if self.plain else "await w.dawdle()")
+                with self.suite(f"{self.async_}with room{node.number}:"):
+                    self.block(block, inner)
+            else:
+                self.block(block, inner)
+            self.line(f"return {counter or index}, x" if node.kind == "as_completed" else "return x")
+        arguments = f"{at.x}, k" if counter else at.x
+        return f"partial({name}, {arguments})" if self.plain else f"{name}({arguments})"
+
+    def branches(self, node, at, first=0):
+        """A list of coroutines, or of functions in a plain handler."""
+        if node["more"] and len(node.blocks) == first + 1:
+            call = self.branch(node, first, at, counter=f"k{node.number}", loose=bool(node["coroutines"]))
+            return f"[{call} for k in range({1 + node['more']})]"
+        return f"[{', '.join(self.branch(node, index, at) for index in range(first, len(node.blocks)))}]"
+
+    def together_(self, node, at):
+        if node["semaphore"]:
+            self.line(f"room{node.number} = {'threading' if self.plain else 'asyncio'}.Semaphore({node['semaphore']})")
+        self.line(f"{at.x} = mix({at.x}, {self.joined(node, self.branches(node, at))})")
+
+    def joined(self, node, branches):
+        """Run *branches* side by side, and return an expression for their values."""
+        if self.plain:
+            return self.joined_threads(node, branches)
+        if node["how"] == "group":
+            with self.suite("async with asyncio.TaskGroup() as group:"):
+                self.line(f"tasks = [group.create_task(one) for one in {branches}]")
+            return "[task.result() for task in tasks]"
+        if node["how"] == "return_exceptions":
+            self.line(f"ends = await asyncio.gather(*{branches}, return_exceptions=True)")
+            return "[ended(end) for end in ends]"
+        self.line(f"values = await asyncio.gather(*{branches})")
+        return "values"
+
+    def joined_threads(self, node, branches):
+        if node["how"] == "threads":
+            self.line("values = {}")
+            self.line(
+                f"threads = [threading.Thread(target=keep, args=(values, *one)) for one in enumerate({branches})]"
+            )
+            for method in ("start", "join"):
+                with self.suite("for thread in threads:"):
+                    self.line(f"thread.{method}()")
+            return "sorted(values.items())"
+        with self.suite(f"with ThreadPoolExecutor({2 if node['narrow'] else 4}) as executor:"):
+            if node["how"] == "map":
+                self.line(f"values = list(executor.map(operator.call, {branches}))")
+            else:
+                self.line(f"values = [future.result() for future in [executor.submit(one) for one in {branches}]]")
+        return "values"
+
+    def pool_(self, node, at):
+        number, count = node.number, 2 + (node["more"] or 0)
+        items, done, item = f"items{number}", f"done{number}", f"item{number}"
+        if node["queue"]:
+            self.line(f"{items}, {done} = filled({'queue' if self.plain else 'asyncio'}.Queue(), {count}), {{}}")
+        else:
+            self.line(f"{items}, {done} = iter(range({count})), {{}}")
+        kept = ", ".join(f"{one}={one}" for one in (*at.counters, items, done))
+        inner = at.counting(item)
+        inner = inner._replace(branch=f"worker{number}{_counted(inner.counters)}", x="x", items=(*at.items, item))
+        with (
+            self.suite(f"{self.async_}def worker{number}(start, {kept}):"),
+            self.suite(f"for {item} in {f'taken({items})' if node['queue'] else items}:"),
+        ):
+            self.line("x = start")
+            self.block(node.blocks[0], inner)
+            self.line(f"{done}[{item}] = x")
+        worker = f"partial(worker{number}, {at.x})" if self.plain else f"worker{number}({at.x})"
+        self.joined(node, f"[{worker} for _ in range(2)]")
+        self.line(f"{at.x} = mix({at.x}, sorted({done}.items()))")
+
+    def task_(self, node, at):
+        self.line(f"task{node.number} = asyncio.create_task({self.branch(node, 0, at)})")
+        self.block(node.blocks[1], at)
+        self.line(f"{at.x} = mix({at.x}, await task{node.number})")
+
+    def background_(self, node, at):
+        self.line(f'w.tasks.append(asyncio.create_task({self.branch(node, 0, at)}, name="background"))')
+
+    def race_(self, node, at):
+        self.line(f"tasks = [asyncio.create_task(one) for one in {self.branches(node, at)}]")
+        self.line(f"w.race({at.label(node)})")
+        self.line("done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)")
+        with self.suite("for task in pending:"):
+            self.line("task.cancel()")
+        self.line(f"winners = w.saw({at.label(node)}, [k for k, task in enumerate(tasks) if task in done])")
+        self.line(f"{at.x} = mix({at.x}, winners, [tasks[k].result() for k in winners])")
+        if node["awaits_losers"]:
+            self.line("await asyncio.gather(*pending, return_exceptions=True)")
+
+    def as_completed_(self, node, at):
+        """The first block runs after each branch that ends. The others are the branches."""
+        branches, counter = self.branches(node, at, 1), f"i{node.number}"
+        if not node["coroutines"]:
+            branches = f"[asyncio.create_task(one) for one in {branches}]"
+        inner = at.counting(counter)
+        self.line(f"w.race({at.label(node)})")
+        with self.suite(f"for {counter}, next_one in enumerate(asyncio.as_completed({branches})):"):
+            self.line("which, value = await next_one")
+            self.line(f"{at.x} = mix({at.x}, w.saw({inner.label(node)}, which), value)")
+            self.block(node.blocks[0], inner)

@@ -1,0 +1,258 @@
+"""What programs call: a provider that writes everything into a ledger.
+
+Always true: the provider's only state is the ledger. A ledger in a file survives each kill, takes no lock that a
+stopped process could hold, and does not depend on the database.
+"""
+
+import asyncio
+import functools
+import json
+import linecache
+import operator
+import os
+import queue
+import random
+import threading
+import time
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from supervisor import NewJob
+from supervisor.errors import JobsFailed, SignalTimeout
+from tests.durable.programs.tree import ALWAYS
+
+TABLE = "create table program_effect (trial text not null, label text not null, x bigint not null)"
+LATE_SIGNALS = ("late", "later")
+"""They are sent while the job runs or waits. "early" is sent before, and the others never."""
+LONG_S = 30 * 86_400.0
+"""A time that never passes."""
+_DAWDLE_S = 0.001
+
+
+class Boom(Exception):
+    """The provider has refused a call."""
+
+
+ERRORS = (Boom, SignalTimeout, JobsFailed)
+
+
+class Event(NamedTuple):
+    """One line of a ledger.
+
+    Attributes:
+        what: run (value: its pid), call (an effect), write (an effect if it is committed), failure, find, or saw.
+        run: The token of the run.
+    """
+
+    what: str
+    run: int
+    label: str = ""
+    value: Any = None
+    key: str | None = None
+
+
+class Hidden:
+    """A label that nothing but the provider can read, as in a client for one customer. Such steps look all alike."""
+
+    def __init__(self, label):
+        self._label = label
+
+    def __str__(self):
+        return self._label
+
+
+class Ledger:
+    def __init__(self):
+        self._events = []
+
+    def add(self, event):
+        self._events.append(event)
+
+    def events(self):
+        return list(self._events)
+
+
+class FileLedger:
+    def __init__(self, path):
+        self._path = Path(path)
+
+    def add(self, event):
+        with self._path.open("ab", buffering=0) as file:
+            file.write(json.dumps(event).encode() + b"\n")
+
+    def events(self):
+        whole_lines = self._path.read_text().split("\n")[:-1] if self._path.exists() else []
+        return [Event(*json.loads(line)) for line in whole_lines]
+
+
+ledgers: dict[str, Ledger] = {}
+"""The ledgers of trials in this process. The name of any other trial is the path of its file."""
+
+
+def ledger_of(trial):
+    return ledgers.get(trial) or FileLedger(trial)
+
+
+class World:
+    """The `w` of one run of a program."""
+
+    def __init__(self, job, ledger, arguments):
+        self.arguments = arguments
+        self.trial = arguments["trial"]
+        self.tasks = []
+        self._job = job
+        self._ledger = ledger
+
+    def begin(self):
+        self._note("run", "", [os.getpid(), time.monotonic()])
+
+    def _note(self, what, label, value=None, key=None):
+        self._ledger.add(Event(what, self._job.token, label, value, key))
+
+    # ---- the provider. No await follows an effect, so a call that was cancelled had none.
+
+    async def call(self, label, x, fails=0, key=None, now=None):
+        await self.dawdle()
+        return self.effect(label, x, fails, key)
+
+    def call_plain(self, label, x, fails=0, key=None, now=None):
+        self.dawdle_plain()
+        return self.effect(label, x, fails, key)
+
+    async def call_with_key(self, label, x, fails, name, now=None):
+        await self.dawdle()
+        return self.effect(label, x, fails, self._job.step_key(name))
+
+    def call_plain_with_key(self, label, x, fails, name, now=None):
+        self.dawdle_plain()
+        return self.effect(label, x, fails, self._job.step_key(name))
+
+    def effect(self, label, x, fails, key):
+        label = str(label)
+        self._may_fail(label, fails, key)
+        self._note("call", label, x, key)
+        return mix(label, x)
+
+    def find(self, label, *_):
+        label = str(label)
+        self._note("find", label)
+        calls = [one for one in self._ledger.events() if one.what == "call" and one.label == label]
+        return mix(label, calls[0].value) if calls else None
+
+    def wrote(self, label, x, fails):
+        self._may_fail(label, fails, None)
+        self._note("write", label, x)
+        return mix(label, x)
+
+    def _may_fail(self, label, fails, key):
+        if fails and self._failures(label) < fails:
+            self._note("failure", label, fails, key)
+            raise Boom(label)
+
+    def _failures(self, label):
+        # A run that has lost its lease may call late. It must not succeed because its successor has failed.
+        events = self._ledger.events()
+        return sum(one.what == "failure" and one.label == label and one.run <= self._job.token for one in events)
+
+    def child(self, label, x, fails):
+        return NewJob("program.child", {"trial": self.trial, "label": label, "x": x, "fails": fails}, max_crashes=1000)
+
+    # ---- what differs from run to run
+
+    async def dawdle(self):
+        if random.random() < 0.25:
+            await asyncio.sleep(random.random() * _DAWDLE_S)
+        for _ in range(random.choice([0, 0, 1, 3, 8])):
+            await asyncio.sleep(0)
+
+    def dawdle_plain(self):
+        if random.random() < 0.5:
+            threading.Event().wait(random.random() * _DAWDLE_S)  # time.sleep fails under libfaketime
+
+    def clock(self):
+        return time.time()
+
+    # ---- what the handler sees
+
+    def saw(self, label, value):
+        self._note("saw", label, value)
+        return value
+
+    def race(self, label):
+        """The next statement is a race, whose end is seen under *label*. Only the oracle needs to know."""
+
+    def signal(self, name):
+        return f"{self.trial} {name}"
+
+    def first(self, answer):
+        """A signal's value is its short name."""
+        return answer.value if answer.name == self.signal(answer.value) else f"{answer.value} under another name"
+
+
+def mix(*values):
+    return zlib.crc32(json.dumps(values).encode())
+
+
+def told(error):
+    return [type(error).__name__, *(error.args if isinstance(error, Boom) else ())]
+
+
+def ended(end):
+    """What `return_exceptions=True` has given. Which of several errors it is depends on a race."""
+    if isinstance(end, BaseExceptionGroup):
+        return "failed" if end.split(ERRORS)[1] is None else repr(end)
+    if isinstance(end, BaseException):
+        return "failed" if isinstance(end, ERRORS) else repr(end)
+    return end
+
+
+def keep(values, index, function):
+    values[index] = function()
+
+
+def filled(items, count):
+    for item in range(count):
+        items.put_nowait(item)
+    return items
+
+
+def taken(items):
+    with suppress(queue.Empty, asyncio.QueueEmpty):
+        while True:
+            yield items.get_nowait()
+
+
+_NAMES = {
+    **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, ThreadPoolExecutor, functools.partial)},
+    **{one.__name__: one for one in (asyncio, operator, queue, threading, mix, told, ended, keep, filled, taken)},
+    "ALWAYS": ALWAYS,
+    "ERRORS": ERRORS,
+    "INSERT": "insert into program_effect values (%s, %s, %s)",
+    "LONG": LONG_S,
+    "MOMENT": 2 * _DAWDLE_S,
+    "AT_ONCE": lambda attempt: 0,
+}
+
+
+def function_of(source, short_s, find_after_s, **names):
+    """The function that *source* defines. *find_after_s* is None for a release without that option."""
+    names = {
+        **_NAMES,
+        "__name__": "program",
+        "SHORT": short_s,
+        "PAUSE": lambda attempt: short_s,  # with jitter, a run would wait in place for the rest of a pause
+        "FIND_AFTER": {} if find_after_s is None else {"find_after": find_after_s},
+        **names,
+    }
+    exec(_compiled(source), names)
+    return names["program"]
+
+
+@functools.lru_cache(256)
+def _compiled(source):
+    name = f"<program {zlib.crc32(source.encode()):x}>"
+    linecache.cache[name] = (len(source), None, source.splitlines(keepends=True), name)
+    return compile(source, name, "exec")

@@ -1,0 +1,27 @@
+"""Random handlers have the effects and the result that they have in memory (programs/__init__.py)."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.service import ROOT
+
+
+def run(*words):
+    """Run the command in a process of its own, since it ends a run that hangs by an alarm. Returns its figures."""
+    done = subprocess.run([sys.executable, "-m", "tests.durable", *words], cwd=ROOT, capture_output=True, text=True)
+    said = f"python -m tests.durable {' '.join(words)}\n{done.stdout}{done.stderr[-3000:]}"
+    figures = {name: int(count) for name, count in re.findall(r"^(\w+) +(\d+)", done.stdout, re.MULTILINE)}
+    return done.returncode, figures, said
+
+
+@pytest.mark.timeout(400)
+def test_programs_find_the_faults_of_release_0_2_0(monkeypatch):
+    monkeypatch.setenv("TEST_UPGRADE_FROM", "9163243")
+    words = "--previous --programs 20 --seed 1 --hangs-s 3 --shrink-s 0 --show 20"
+    code, figures, said = run(*words.split())
+    assert code == 1, said
+    assert figures["wrong"] >= 3, said
+    assert "is an effect too many" in said
