@@ -29,6 +29,15 @@ class _Call(NamedTuple):
     call: Callable[[], Any]
     answer: asyncio.Future[Any]
 
+    def tell(self, value: Any = None, error: Exception | None = None) -> None:
+        """Give the answer, unless the task that has asked was cancelled meanwhile."""
+        if self.answer.done():
+            return
+        if error is None:
+            self.answer.set_result(value)
+        else:
+            self.answer.set_exception(error)
+
 
 _calls: Final[ContextVar[asyncio.Queue[_Call] | SideLoop | None]] = ContextVar("calls", default=None)
 
@@ -97,9 +106,9 @@ class SideLoop:
         over.add_done_callback(lambda _: self._notify())
         while (wanted := self._next(me, over)) is not None:
             try:
-                loop.call_soon_threadsafe(wanted.answer.set_result, wanted.call())
+                loop.call_soon_threadsafe(wanted.tell, wanted.call())
             except Exception as error:
-                loop.call_soon_threadsafe(wanted.answer.set_exception, error)
+                loop.call_soon_threadsafe(wanted.tell, None, error)
         return over.result()
 
     def _next(self, me: int, over: Future[Any]) -> _Call | None:
@@ -164,7 +173,7 @@ def _run(work: Awaitable[T]) -> T:
             try:
                 value = wanted.call()
             except Exception as error:
-                wanted.answer.set_exception(error)
+                wanted.tell(error=error)
             else:
-                wanted.answer.set_result(value)
+                wanted.tell(value)
         return task.result()

@@ -1,14 +1,17 @@
 """Each task and thread has its own steps and keys, and a later run sees what the first one saw, in the same order."""
 
 import asyncio
+import queue
 import threading
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
 
+import anyio
 import pytest
 
-from supervisor import Job
+from supervisor import Job, handler
+from supervisor.testing import run_async
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
 
@@ -242,6 +245,25 @@ def test_a_time_limit_counts_the_time_that_the_job_waits(stage, sent, result):
     assert stage.events == ["waiting"] * 3 + ["done"]
 
 
+@pytest.mark.parametrize("how", ["future", "step", "wait"])
+def test_a_branch_that_was_not_done_in_time_is_not_done_then_in_a_later_run(stage, how):
+    def plain(job: Job):
+        with ThreadPoolExecutor(1) as pool:
+            late = bool(wait([pool.submit(job.step, "quote", time.sleep, 0.6)], timeout=0.05).not_done)
+        job.sleep("rest", DAY)
+        return late
+
+    async def order(job: Job):
+        task = asyncio.create_task(job.step("quote", asyncio.sleep, 0.6) if how == "step" else job.sleep("nap", DAY))
+        await asyncio.sleep(0.05)
+        late = not task.done()
+        await task
+        await job.sleep("rest", DAY)
+        return late
+
+    assert stage.play(plain if how == "future" else order).result is True
+
+
 # -- leaving ---------------------------------------------------------------------------------------
 
 
@@ -269,22 +291,80 @@ def test_leaving_is_never_a_value_and_nothing_begins_or_commits_past_it(stage):
 @pytest.mark.parametrize("meeting", ["event", "queue", "semaphore", "shield"])
 def test_branches_that_wait_for_each_other_let_the_job_leave(stage, meeting):
     async def order(job: Job):
-        event, queue, turns = asyncio.Event(), asyncio.Queue(), asyncio.Semaphore(1)
+        event, items, turns = asyncio.Event(), asyncio.Queue(), asyncio.Semaphore(1)
 
         async def first():
             async with turns:
                 await asyncio.shield(job.wait_for("go")) if meeting == "shield" else await job.wait_for("go")
             event.set()
-            queue.put_nowait(1)
+            items.put_nowait(1)
 
         async def second():
-            await {"queue": queue.get, "semaphore": turns.acquire}.get(meeting, event.wait)()
+            await {"queue": items.get, "semaphore": turns.acquire}.get(meeting, event.wait)()
             await job.step("after", stage.do, "after")
 
         await asyncio.gather(first(), second())
 
     assert stage.start(order).conn.execute("select run_at > now() + '1000 years' from supervisor.job").fetchone()[0]
     assert (stage.signal("go").status, stage.effects) == ("done", ["after"])
+
+
+def test_threads_that_wait_for_each_other_let_the_job_leave_and_see_no_value(stage):
+    def order(job: Job):
+        items = queue.Queue()
+
+        def work():
+            while (item := items.get()) is not None:
+                job.step("work", stage.do, item)
+
+        thread = threading.Thread(target=work)
+        thread.start()
+        items.put("first")
+        with ThreadPoolExecutor(1) as pool:
+            seen.append(pool.submit(job.sleep, "rest", DAY).exception())
+        items.put("second")
+        items.put(None)
+        thread.join()
+
+    seen = []
+    assert stage.play(order).done() == ["first", "second"]
+    assert (stage.events, seen) == (["waiting", "done"], [None])
+
+
+def test_threads_of_anyio_and_of_a_private_event_loop_have_steps(stage):
+    async def by_anyio(job: Job):
+        await anyio.to_thread.run_sync(job.step, "one", stage.do, "one")
+        await anyio.to_thread.run_sync(job.sleep, "rest", DAY)
+
+    def private(job: Job):
+        async def main():
+            await asyncio.gather(*(asyncio.to_thread(job.step, "each", stage.do, number) for number in range(3)))
+
+        asyncio.run(main())
+        job.sleep("rest", DAY)
+
+    assert stage.play(by_anyio).done() == ["one"]
+    assert sorted(stage.play(private).done()) == ["0", "1", "2", "one"]
+    assert stage.events == ["waiting", "done"] * 2
+
+
+async def serve_for_ever(requests):
+    while True:
+        (await requests.get()).set_result("served")
+
+
+async def test_a_task_that_knows_nothing_of_the_job_outlives_it():
+    requests = asyncio.Queue()
+
+    @handler("stage.lazy")
+    async def lazy(job: Job):
+        lazy.task = asyncio.create_task(serve_for_ever(requests))
+        await job.sleep("rest", DAY)
+
+    assert (await run_async(lazy)).event == "waiting"
+    requests.put_nowait(answer := asyncio.Future())
+    assert await asyncio.wait_for(answer, 30) == "served"
+    lazy.task.cancel()
 
 
 def test_a_branch_that_waits_for_a_lock_of_others_keeps_the_job(stage):
@@ -425,3 +505,68 @@ def test_no_argument_is_stored(stage):
     [(text,)] = stage.start(order).conn.execute("select string_agg(s::text, '') from supervisor.step s")
     assert "charge" in text
     assert "swordfish" not in text
+
+
+def test_a_branch_at_a_semaphore_keeps_its_step_that_has_no_arguments(stage):
+    async def bill(job: Job):
+        room = asyncio.Semaphore(1)
+
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            async with room:
+                step = job.step_transaction("book")
+                async with step as conn:
+                    await conn.execute("select")
+                    step.value = stage.do("book", who)
+                await job.sleep("rest", 0 if who == "bob" else DAY)
+            return step.value
+
+        return await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
+
+    assert stage.play(bill).result == ["book ann", "book bob"]
+    assert stage.effects == ["book ann", "book bob"]
+
+
+def test_a_branch_may_await_something_else_only_in_later_runs(stage):
+    async def order(job: Job):
+        async def one(who):
+            await job.step("charge", stage.do, who)
+            if job.token > 1:
+                await asyncio.sleep(0.01)
+
+        await asyncio.gather(one("ann"), one("bob"))
+        for _ in range(3):
+            await job.sleep("rest", DAY)
+
+    assert (stage.play(order).status, sorted(stage.effects)) == ("done", ["ann", "bob"])
+
+
+def test_as_completed_has_the_same_order_in_each_run_although_it_starts_a_set(stage):
+    async def order(job: Job):
+        async def one(number):
+            return number
+
+        await job.step("begin", stage.do, "begin")
+        kept.append(branches := [one(number) for number in range(20)])  # so that each run has other addresses
+        seen.append([await each for each in asyncio.as_completed(branches)])
+        await job.sleep("rest", DAY)
+
+    kept, seen = [], []
+    assert stage.play(order).status == "done"
+    assert seen[0] == seen[1]
+
+
+def test_a_job_leaves_while_wait_for_waits_for_the_clean_up_of_its_branch(stage):
+    async def order(job: Job):
+        async def hold():
+            try:
+                await job.wait_for("paid")
+            finally:
+                await job.sleep("cool down", DAY)
+
+        try:
+            await asyncio.wait_for(hold(), 0.05)
+        except TimeoutError:
+            return "late"
+
+    assert stage.play(order).result == "late"

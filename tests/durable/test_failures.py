@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from contextlib import suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 
 import psycopg
 import pytest
@@ -220,6 +220,42 @@ def test_a_value_of_a_transaction_reaches_later_runs(stage):
     assert stage.play(order).result == 7
 
 
+class Booking:
+    id = None
+
+    def save(self, conn):
+        (self.id,) = conn.execute("select 7").fetchone()
+
+
+def test_what_a_later_run_does_not_miss_does_not_stop_it(stage):
+    def order(job: Job):
+        tries, row, problem = 0, None, None
+        for _ in range(2):
+            with job.step_transaction("book") as conn:
+                tries += 1
+                row = conn.execute("select 7").fetchone()
+                if row is None:
+                    problem = "no row"
+        job.sleep("rest", DAY)
+        return tries, problem
+
+    assert stage.play(order).result == [2, None]
+
+
+def test_a_wrapper_that_cannot_be_skipped_is_named(stage):
+    def order(job: Job):
+        @contextmanager
+        def cursor():
+            with job.step_transaction("book") as conn, conn.cursor() as made:
+                yield made
+
+        with cursor() as made:
+            made.execute("select")
+        job.sleep("rest", DAY)
+
+    assert "the context manager around it" in stage.play(order).error("step")
+
+
 def test_a_variable_of_a_transaction_stops_a_later_run(stage):
     def unbound(job: Job):
         with job.step_transaction("book") as conn:
@@ -241,7 +277,43 @@ def test_a_variable_of_a_transaction_stops_a_later_run(stage):
         job.sleep("rest", DAY)
         job.step("mail", stage.do, number)
 
-    for order in (unbound, stale, changed):
+    def saved(job: Job):
+        number = Booking()
+        with job.step_transaction("book") as conn:
+            number.save(conn)
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, number.id)
+
+    def book(job, number):
+        with job.step_transaction("book") as conn:
+            number.save(conn)
+
+    def by_helper(job: Job):
+        book(job, booking := Booking())
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, booking.id)
+
+    async def wrapped(job: Job):
+        @asynccontextmanager
+        async def booking():
+            async with job.step_transaction("book") as conn:
+                yield conn
+
+        number = 0
+        async with booking() as conn:
+            (number,) = await (await conn.execute("select 7")).fetchone()
+        await job.sleep("rest", DAY)
+        await job.step("mail", stage.do, number)
+
+    def stacked(job: Job):
+        number = 0
+        with ExitStack() as stack:
+            conn = stack.enter_context(job.step_transaction("book"))
+            (number,) = conn.execute("select 7").fetchone()
+        job.sleep("rest", DAY)
+        job.step("mail", stage.do, number)
+
+    for order in (unbound, stale, changed, saved, by_helper, wrapped, stacked):
         assert "'number'" in stage.play(order).error("step")
         assert "tx.value" in stage.error("step")
     assert stage.effects == []

@@ -30,6 +30,7 @@ class StoredStep(NamedTuple):
     origin: str | None = None
     seen: int | None = None
     again: str | None = None
+    took_s: float | None = None
     left_s: float | None = None
     ends: str | None = None
     ago_s: float | None = None

@@ -9,7 +9,7 @@ select * from {schema}.store_steps(
 
 
 -- journal_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
-select name, number, place, kind, state, value, failures, origin, seen, again, left_s, ends, ago_s, last_error
+select name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error
   from {schema}.journal_of(%(id)s)
 
 

@@ -52,7 +52,7 @@ update {schema}.job j
    and j.run_at <= clock_timestamp() + make_interval(secs => %s::float8)
    and (%s::text is null or j.queue = %s::text)
    and not exists (select from {schema}.step s where s.job_id = j.id
-                      and (s.state = 'waiting' and s.until <= j.run_at
+                      and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= j.run_at
                            or s.state = 'begun' and s.until > clock_timestamp()))
 """
 
@@ -63,7 +63,7 @@ with due as (
      where g.gate between {parents_gate} and {rate_gate} and g.due_at > clock_timestamp()
        and g.due_at <= clock_timestamp() + make_interval(secs => %s::float8)
        and not exists (select from {schema}.step s where s.job_id = g.job_id
-                          and (s.state = 'waiting' and s.until <= g.due_at
+                          and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= g.due_at
                                or s.state = 'begun' and s.until > clock_timestamp())))
 update {schema}.gate_note n
    set at = clock_timestamp()

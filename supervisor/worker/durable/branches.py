@@ -17,16 +17,21 @@ import asyncio
 import os
 import sysconfig
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Executor, Future
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from supervisor.model.job import Job
+
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call, Timer
     from supervisor.worker.durable.conductor import Conductor
+
+STRANGER: Final = "/?"
+"""In the name of a branch that was not started in a way that watch.py notices."""
 
 _LONGEST_NAME: Final = 120
 _LIBRARIES: Final = (
@@ -103,6 +108,8 @@ class Branch:
     """Whether it has awaited something unknown to the journal, since it last got an answer from there."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
+    knows_job = False
+    """Whether its function is an inner one, or has the `Job` among its arguments."""
     serves = False
     """Whether a library has started it, and it makes calls of a series (series.py)."""
     is_stranger = False
@@ -120,7 +127,17 @@ class Branch:
         self.parent = parent
         self.lineage = lineage
         self.own = own
-        """Whether it belongs to the run: the application's code has started it, or it is durable."""
+        """Whether the application's code has started it, or it is durable."""
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether something waits for its end, apart from the callback of watch.py."""
+        return self.pool is not None or len(getattr(self.task, "_callbacks", None) or ()) > 1
+
+    @property
+    def belongs(self) -> bool:
+        """Whether it ends with the run. One that knows nothing of the job may be meant to serve other jobs too."""
+        return self.durable or (self.own and (self.knows_job or self.is_awaited))
 
     def becomes_durable(self) -> None:
         """Note that it has asked for a step or a wait."""
@@ -168,13 +185,20 @@ class Tree:
         """What the functions of steps do in threads."""
         self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
-    def spawn(self, parent: Branch, function: Callable[..., Any] | Any, *, own: bool) -> Branch:
-        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
-        label = "/" + str(getattr(function, "__name__", "")).replace(" ", "")
+    def spawn(self, parent: Branch, function: Any, args: Iterable[object] = (), *, own: bool, mark: str = "") -> Branch:
+        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread.
+
+        Args:
+            mark: Tells it from its siblings, if they do not start in a fixed order.
+        """
+        label = "/" + str(getattr(function, "__name__", "")).replace(" ", "") if function is not STRANGER else STRANGER
+        label += mark
         name = f"{parent.lineage.name}{label}#{parent.lineage.use(' ' + label)}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
         branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
+        inner = "<" in str(getattr(function, "__qualname__", ""))
+        branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         self.others[branch] = None
         branch.began_at = self.moves = self.moves + 1
         return branch

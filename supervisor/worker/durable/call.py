@@ -57,6 +57,8 @@ class Call:
     """The journal's count when the handler cancelled it."""
     due = math.inf
     """When its wait or its pause ends (monotonic)."""
+    took_s = 0.0
+    """For how long earlier runs had to wait for its outcome."""
     coroutine_id = 0
     in_series = False
     """Whether a library has made it for `branch` (series.py)."""
@@ -95,6 +97,7 @@ class Call:
         self.name = name
         self.kind = kind
         self.digest = digest
+        self.asked_at = time.monotonic()
         self.count()
 
     def count(self) -> None:

@@ -283,9 +283,9 @@ class Conductor:
             self.task = None
 
     def _has_work(self) -> bool:
-        pending = self.pending
+        pending, unwinding = self.pending, self.unwinding
         if self.halted is not None:
-            return bool(pending.ended or pending.fresh or self.notes or self.unwinding.is_needed)
+            return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed or unwinding.has_threads)
         if pending or self.notes or self.closing or self.tree.timers:
             return True
         return self.loaded and bool(self.waits or self.journal.has_due)
@@ -312,8 +312,13 @@ class Conductor:
         if not self.loaded:
             self._open(await self.store.load(self.run))
             return True
-        self._look_up()
-        if (call := self.journal.next_due() or (pending.fresh.popleft() if pending.fresh else None)) is not None:
+        if self._look_up():
+            return True
+        if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
+            if self.patience.is_too_soon(call):
+                return False
+            if pending.fresh and pending.fresh[0] is call:
+                pending.fresh.popleft()
             return await self.hand(call)
         return await (self.go_on() if self.journal.wanted is None else self._stuck.act())
 
@@ -342,11 +347,13 @@ class Conductor:
             return True
         if self.unwinding.is_needed and (not self.running or self.cut or self.run.stop_reason is not None):
             self.unwinding.cancel_all(why)
+        elif self.unwinding.begun:
+            self.unwinding.free_threads()
         return False
 
-    def _look_up(self) -> None:
-        """Find the stored steps of the calls that have come."""
-        pending, timers = self.pending, self.tree.timers
+    def _look_up(self) -> bool:
+        """Find the stored steps of the calls that have come. True if a branch has only waited for this, and ends."""
+        pending, timers, ends = self.pending, self.tree.timers, False
         asked, pending.asked = [*timers, *pending.asked], []
         timers.clear()
         for call in asked:
@@ -362,6 +369,8 @@ class Conductor:
                 pending.ended.append(call)
             else:
                 self.deliver(call)
+                ends = True
+        return ends
 
     # ---- outcomes
 

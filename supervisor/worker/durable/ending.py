@@ -19,6 +19,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
+from supervisor.db.connections.committed_step import AlreadyCommitted
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, is_failure
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
@@ -33,6 +34,7 @@ from supervisor.worker.durable.unwinding import Unwinding
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
 
+_NO_YIELD: Final = "generator didn't yield"
 _LOOK_S: Final = 0.002
 _OTHERS_S: Final = 1.0
 """How long a cancelled branch may take that has never asked for a step."""
@@ -72,7 +74,7 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
             ends = await _restart(steps)
     elif ends is not None and not is_wait(ends):
         await _mark(conductor, ends, by_handler=ends is error)
-        if isinstance(ends, NameError) and steps.skipped_block is not None and _is_unbound(ends):
+        if steps.skipped_block is not None and _misses_block(ends):
             ends = _lost_variable(steps, ends)
         elif steps.incurable and ends is error:
             ends = _if_incurable(steps, ends)
@@ -91,7 +93,7 @@ async def _until_still(conductor: Conductor) -> None:
         if not conductor.unwinding.begun:
             since = time.monotonic()
         hurry = time.monotonic() - since > _OTHERS_S
-        left = any(one.durable or one.pool or (one.own and not hurry) for one in list(tree.others))
+        left = any(one.durable or one.pool or (one.belongs and not hurry) for one in list(tree.others))
         if conductor.task is None and not (left or conductor.running or conductor.outliving or tree.threads):
             return
         try:
@@ -213,12 +215,21 @@ def _has_waited(conductor: Conductor, call: Call) -> bool:
     return any(one.waits and one.is_action and one.cancelled_at == call.stored.seen for one in conductor.cancelled)
 
 
-def _is_unbound(error: NameError) -> bool:
-    return isinstance(error, UnboundLocalError) or "free variable" in str(error)
+def _misses_block(error: BaseException) -> bool:
+    """Whether *error* is what Python raises if the block of a transaction was skipped, and the handler relies on it."""
+    if isinstance(error, NameError):
+        return isinstance(error, UnboundLocalError) or "free variable" in str(error)
+    return isinstance(error, AlreadyCommitted) or (type(error) is RuntimeError and error.args == (_NO_YIELD,))
 
 
-def _lost_variable(steps: WorkerSteps, error: NameError) -> InvalidStep:
-    reason = f"its block ran in an earlier run, so the variables that it sets are missing ({error}). {KEEP_VALUE}"
+def _lost_variable(steps: WorkerSteps, error: BaseException) -> InvalidStep:
+    if isinstance(error, NameError):
+        reason = f"its block ran in an earlier run, so the variables that it sets are missing ({error}). {KEEP_VALUE}"
+    else:
+        reason = (
+            "later runs leave its block at the first use of the connection, and the context manager around it cannot "
+            "be left there. Let that only pass the connection on, and the result of __exit__ back"
+        )
     lost = InvalidStep(steps.run.job.kind, steps.skipped_block or "", reason)
     lost.__cause__ = error
     return lost

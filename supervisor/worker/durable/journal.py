@@ -25,7 +25,8 @@ from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.worker.durable.branches import Branch, Tree
 from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
-from supervisor.worker.durable.origin import FORGOTTEN, Origin, likeness, tell_apart
+from supervisor.worker.durable.origin import FORGOTTEN, Origin, is_blank, likeness, tell_apart
+from supervisor.worker.durable.rest import BranchStates
 
 
 class Entry:
@@ -92,7 +93,7 @@ class Journal:
         own = next((one for one in named if (one.lineage.name, one.turn) == (origin.branch, origin.turn)), None)
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
-        fitting = [one for one in named if one is own or tell_apart(one.digest, origin.digest)]
+        fitting = [one for one in named if one is own or self._may_have(one, origin)]
         best = max(fitting, key=lambda one: (likeness(one.digest, origin.digest), one is own), default=None)
         if best is None:
             return False
@@ -106,6 +107,16 @@ class Journal:
         if best is not own:
             self._exchange(best, origin, loose)
         return self._take(best, entry)
+
+    def _may_have(self, call: Call, origin: Origin) -> bool:
+        """Whether *call* may be the one from *origin*, in another branch or turn."""
+        if not tell_apart(call.digest, origin.digest):
+            return False
+        if not is_blank(call.digest):
+            return True
+        # Nothing says that it is the same item, and the branch that has stored the step is still to come.
+        states = BranchStates(self._tree)
+        return not (states.queued(origin.branch, for_items=False) and states.has_literal(call.branch, call.name))
 
     def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
         """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""
@@ -139,10 +150,6 @@ class Journal:
     def _users(self) -> Counter[str]:
         """How many branches have used each name."""
         return Counter(name for name, _ in {(one.step.name, one.origin.branch) for one in self._entries})
-
-    def has_code_of(self, step: StoredStep) -> bool:
-        """Whether the handler's code is still that which has stored *step*."""
-        return step.origin is not None and Origin.read(step.origin).code == self._code
 
     def has_end_of(self, branch: Branch) -> bool:
         """Whether it is stored when *branch* ended."""
@@ -237,25 +244,27 @@ class Journal:
         heapq.heappush(self._due, (call.stored.seen or call.stored.place, id(call), call))
 
     def next_due(self, *, any_: bool = False) -> Call | None:
-        """Remove and return the call whose turn it is. With *any_*, even if the run has skipped a step before it."""
+        """The call whose turn it is. With *any_*, even if the run has skipped a step before it."""
         while self._due:
             seen, _, call = self._due[0]
-            if call.cancelled_at is None and not any_ and (wanted := self.wanted) and wanted.step.place < seen:
-                return None
+            if call.cancelled_at is None and not call.delivered:
+                return call if any_ or (wanted := self.wanted) is None or wanted.step.place >= seen else None
             heapq.heappop(self._due)
-            if call.cancelled_at is None:
-                return call
         return None
 
-    @property
-    def is_someones_turn(self) -> bool:
-        """Whether `next_due` may have a call."""
-        return bool(self._due) and ((wanted := self.wanted) is None or wanted.step.place >= self._due[0][0])
+    def next_end(self) -> Call | None:
+        """The first end of a branch that waits for its turn.
+
+        An end is stored only in a run in which its branch has awaited something else. So its place may be after steps
+        that follow from it.
+        """
+        ends = (one for one in self._due if one[2].kind == "branch" and one[2].cancelled_at is None)
+        return next((call for _, _, call in sorted(ends) if not call.delivered), None)
 
     @property
     def has_due(self) -> bool:
         """Whether any call waits for its turn."""
-        return bool(self._due)
+        return self.next_due(any_=True) is not None
 
     @property
     def must_repeat(self) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -90,9 +90,24 @@ def likeness(one: str, other: str) -> int:
     return next((index for index, (left, right) in enumerate(pairs) if left != right), len(pairs))
 
 
+def is_blank(digest: str) -> bool:
+    """Whether *digest* is that of a call without any arguments."""
+    return not digest.strip("." + NO_DIGEST)
+
+
 def tell_apart(one: str, other: str) -> bool:
     """Whether two digests agree in everything, or in something that calls with other items would not share."""
     return one == other or any(one.split(".")[: likeness(one, other)])
+
+
+def mark_of(args: Iterable[object]) -> str:
+    """A short digest of the arguments of a branch, for its name."""
+    return "~" + _hash(_Writer().write([one for one in args if not isinstance(one, list | set)]))[:8]
+
+
+def state_of(value: object) -> str:
+    """A digest of *value*, which changes if the value or its plain attributes change."""
+    return _hash(_Writer(by_id=False).write(value))
 
 
 def _hash(text: str) -> str:
@@ -117,9 +132,10 @@ def _bound(function: Callable[..., Any]) -> list[Any]:
 
 
 class _Writer:
-    """Writes values as text, up to a limit of size."""
+    """Writes values as text, up to a limit of size. With *by_id*, an object that has an id is known by that alone."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, by_id: bool = True) -> None:
+        self._by_id = by_id
         self._left = _MOST_VALUES
 
     def write(self, value: Any, depth: int = 0) -> str:
@@ -141,21 +157,21 @@ class _Writer:
             return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
         if issubclass(kind, type | FunctionType):
             return str(value.__qualname__)
-        return f"{kind.__name__}{inner(_attributes(value))}"
+        return f"{kind.__name__}{inner(_attributes(value, by_id=self._by_id))}"
 
 
 def _first(pair: tuple[str, Any]) -> str:
     return pair[0]
 
 
-def _attributes(value: Any) -> dict[str, Any]:
+def _attributes(value: Any, *, by_id: bool) -> dict[str, Any]:
     """What tells *value* from other objects of its class. No property is read: it might do anything."""
     kind = type(value)
     found = dict(_stored_attributes(value))
     if issubclass(kind, BaseModel) or hasattr(kind, "__dataclass_fields__"):
         return found
     plain = {name: one for name, one in found.items() if issubclass(type(one), _PRINTABLE)}
-    return {"id": plain["id"]} if "id" in plain else plain
+    return {"id": plain["id"]} if by_id and "id" in plain else plain
 
 
 def _stored_attributes(value: Any) -> Iterator[tuple[str, Any]]:

@@ -21,6 +21,7 @@ from supervisor.worker.durable.branches import Alarm, Branch, Tree
 from supervisor.worker.durable.rest import BranchStates
 
 if TYPE_CHECKING:
+    from supervisor.worker.durable.call import Call
     from supervisor.worker.run import Run
 
 SHORT_S = 10.0
@@ -29,6 +30,8 @@ LONG_S = 600.0
 """For any other branch."""
 
 _BACK_S: Final = (60.0, 3600.0)
+_MOST_HELD_S: Final = 60.0
+"""For how long, in all, a run holds stored outcomes back."""
 _TURNS: Final = 4
 """So many turns of the event loop pass between the end of a task and the return of three nested gathers."""
 _MOST_TURNS: Final = 1000
@@ -47,6 +50,8 @@ class Patience:
         self._alarms: list[Alarm] | None = None
         self._rang = 0.0
         self._warned = False
+        self._held_at: float | None = None
+        self._held_s = 0.0
 
     def moved(self) -> None:
         """The journal has moved: wait anew."""
@@ -81,6 +86,24 @@ class Patience:
             await asyncio.sleep(0.001)
             if branch.ended and (parent is None or parent.ended or BranchStates(self._tree).rests(parent)):
                 return
+
+    def is_too_soon(self, call: Call) -> bool:
+        """Whether the outcome of *call* has to take as long as it did in an earlier run.
+
+        A parent that sleeps, or waits with a time limit, may look whether its branch is done. It must see the same.
+        """
+        now = time.monotonic()
+        self._held_s += now - (self._held_at or now)
+        self._held_at = None
+        if now >= call.asked_at + call.took_s or self._held_s > _MOST_HELD_S or call.receiver is None:
+            return False
+        states, branch = BranchStates(self._tree), call.receiver.parent
+        while branch is not None:
+            if branch.own and not (branch.ended or branch.serves or branch.background) and states.may_look(branch):
+                self._held_at = now
+                return True
+            branch = branch.parent
+        return False
 
     def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
         """Whether all branches rest, apart from those that are given up.

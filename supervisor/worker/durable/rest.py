@@ -31,7 +31,7 @@ _MEETINGS: Final = {
     "asyncio.locks": ("",),
     "asyncio.queues": ("",),
     "asyncio.taskgroups": ("",),
-    "asyncio.tasks": ("_wait", "wait", "as_completed", "_AsCompletedIterator"),
+    "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),
     "anyio": ("Event", "Lock", "Semaphore", "Condition", "TaskGroup", "TaskHandle", "MemoryObject", "UnreliableObject"),
 }
 """Where tasks wait for each other: by module or package, how the names of these functions begin."""
@@ -39,6 +39,7 @@ _AMONG_THEMSELVES: Final = ("pydantic_ai", "pydantic_graph")
 """Libraries whose tasks meet only each other at such places. Others also wait there for the network."""
 _AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
 """Modules that await a bare future only if another task of theirs completes it."""
+_IN_THREAD: Final = "run_sync_in_worker_thread"
 _TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
 
 
@@ -47,12 +48,15 @@ class BranchStates:
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
-        self._all = [one for one in (tree.root, *list(tree.others)) if not one.ended]
+
+    @cached_property
+    def _all(self) -> list[Branch]:
+        return [one for one in (self._tree.root, *list(self._tree.others)) if not one.ended]
 
     def busy(self) -> Iterator[Branch]:
         """The branches that do not rest, apart from what libraries do in the background."""
         for branch in self._all:
-            if not branch.background and not self.rests(branch) and (branch.own or _is_awaited(branch)):
+            if not branch.background and not self.rests(branch) and (branch.own or branch.is_awaited):
                 yield branch
 
     def rests(self, branch: Branch) -> bool:
@@ -63,13 +67,42 @@ class BranchStates:
             return False
         return branch.call is not None or self._task_rests(branch)
 
-    def queued(self, branch: Branch) -> bool:
-        """Whether *branch* waits for its turn at a lock, a semaphore, a queue or a pool."""
-        if branch.call is not None:
+    def may_look(self, branch: Branch) -> bool:
+        """Whether *branch* goes on by itself. Quicker than `rests`: it does not ask for whom a task waits."""
+        if branch.task is None or branch.call is not None:
+            return not self.rests(branch)
+        if branch.awaits is None or isinstance(branch.awaits, asyncio.Task) or hasattr(branch.awaits, "_children"):
+            return False
+        stack = self._stack(branch)
+        if not stack or stack[-1].f_code.co_name == _IN_THREAD:
+            return False
+        return not _is_meeting(stack[-1]) and not self._of_the_run(branch.awaits)
+
+    def condition_of(self, branch: Branch) -> tuple[threading.Condition, Any] | None:
+        """The condition at which the thread *branch* waits without a time limit, and its own lock there."""
+        frame = self._frames.get(branch.thread or 0)
+        if branch.task is not None or branch.call is not None or frame is None or not self._thread_rests(branch):
+            return None
+        return (frame.f_locals["self"], frame.f_locals["waiter"]) if frame.f_code.co_name == "wait" else None
+
+    def queued(self, name: str, *, for_items: bool = True) -> bool:
+        """Whether the branch *name*, or the one that is to start it, waits for its turn at a lock or a pool.
+
+        Args:
+            for_items: Whether waiting at a queue counts too.
+        """
+        while (branch := self._tree.holder(name)) is None and name:
+            name = name.rpartition("/")[0]
+        if branch is None or branch.call is not None:
             return False
         if branch.pool is not None and branch.thread is None:
             return True
-        return any(frame.f_code.co_qualname in (*_TURNS, "Queue.get") for frame in self._stack(branch)[-3:])
+        places = (*_TURNS, "Queue.get") if for_items else _TURNS
+        return any(frame.f_code.co_qualname in places for frame in self._stack(branch)[-3:])
+
+    def has_literal(self, branch: Branch, text: str) -> bool:
+        """Whether *text* stands as it is in the code that *branch* runs. Then it was not made from an item."""
+        return any(text in frame.f_code.co_consts for frame in self._stack(branch))
 
     def sleeps(self, branch: Branch) -> bool:
         """Whether *branch* may be asleep. A thread does not show that, because `time.sleep` has no frame."""
@@ -99,6 +132,8 @@ class BranchStates:
         stack = self._stack(branch)
         if stack and stack[-1].f_globals.get("__name__") in _AT_FUTURES:
             return True
+        if stack and stack[-1].f_code.co_name == _IN_THREAD:  # anyio has threads of its own
+            return self._lent_threads <= sum(one.is_stranger for one in self._all)
         if not stack or not _is_meeting(stack[-1]):
             return False
         caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
@@ -107,7 +142,7 @@ class BranchStates:
         name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
         if name in _TURNS:  # other jobs may share it
             return id(local["self"]) in self._held
-        if name in ("_wait", "wait_for"):
+        if name in ("_wait", "wait_for", "_cancel_and_wait"):
             waited = local["fs"] if name == "_wait" else [local["fut"]]
             return all(one.done() or self._of_the_run(one) for one in waited)
         return True
@@ -131,6 +166,11 @@ class BranchStates:
     @cached_property
     def _tasks(self) -> set[asyncio.Task[Any]]:
         return {one.task for one in self._all if one.task is not None}
+
+    @cached_property
+    def _lent_threads(self) -> int:
+        stacks = (self._stack(one) for one in self._all if one.task is not None and one.call is None)
+        return sum(bool(stack) and stack[-1].f_code.co_name == _IN_THREAD for stack in stacks)
 
     @cached_property
     def _held(self) -> set[int]:
@@ -164,11 +204,6 @@ class BranchStates:
     @cached_property
     def _pools(self) -> Counter[Any]:
         return Counter(one.pool for one in self._all if one.thread is not None)
-
-
-def _is_awaited(branch: Branch) -> bool:
-    """Whether something waits for the end of *branch*, apart from the callback of watch.py."""
-    return branch.task is None or len(getattr(branch.task, "_callbacks", None) or ()) > 1
 
 
 def _is_meeting(frame: FrameType) -> bool:

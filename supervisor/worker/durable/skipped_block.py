@@ -1,123 +1,121 @@
 """What a later run misses because it skips the block of a transaction.
 
 A variable that the block sets has no value then, and Python raises an error. Two other things would go unnoticed: a
-variable that has a value from before the block, and a `return`, `break` or `continue` that has left the block.
+change of a variable or an object that is there before the block, and a `return`, `break` or `continue` that has left
+the block. The run that commits the block notes these, and a later run that misses one of them stops.
 
-Always true: without the handler's source code, no variable is found.
+Watched are the variables of the function with the block that are read after it, and the objects that its caller has
+passed to it.
 
-Elsewhere: what follows from them (transaction.py).
+Always true: only names are stored, no values. Without the handler's source code, no variable is watched.
+
+Elsewhere: jumps (block_exits.py); what follows from all this (transaction.py).
 """
 
 from __future__ import annotations
 
 import ast
-import dis
 import linecache
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from itertools import dropwhile
 from types import CodeType, FrameType
-from typing import Any, Final
+from typing import Final, NamedTuple
+
+from supervisor.worker.durable.block_exits import has_jumped
+from supervisor.worker.durable.origin import state_of
+from supervisor.worker.transactions import HandlerTransaction
+
+JUMP: Final = "return"
+"""Stands for a jump among the names of variables. No variable has this name."""
 
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
-_CHANGES: Final = frozenset({"append", "extend", "insert", "add", "update", "setdefault", "pop", "remove", "clear"})
-_PLUMBING: Final = ("NOP", "NOT_TAKEN", "POP_TOP", "POP_EXCEPT", "END_SEND", "EXTENDED_ARG", "RESUME", "PRECALL")
-_MOST_COMPARED: Final = 40
+_ENTERS: Final = ("__enter__", "__aenter__")
 
 
-def has_jumped(frame: FrameType) -> bool:
-    """Whether *frame*, which is leaving a block without an error, goes on elsewhere than after a skipped block."""
-    return _jumps(frame.f_code, frame.f_lasti)
+class _Source(NamedTuple):
+    """What the source code says about a block."""
+
+    used: frozenset[str] = frozenset()
+    read_later: frozenset[str] = frozenset()
+    jumps: bool = True
 
 
-@lru_cache(1024)
-def _jumps(code: CodeType, offset: int) -> bool:
-    """Compare what follows the call of `__exit__` at *offset* with what follows one that swallows an error."""
-    steps = list(dis.get_instructions(code))
-    places = {one.offset: index for index, one in enumerate(steps)}
-    at = max(index for index, one in enumerate(steps) if one.offset <= offset)
-    while steps[at].opname == "PRECALL":
-        at += 1
-    handlers = [
-        next(later for later in steps[index:] if later.opname.endswith("IF_TRUE")).argval
-        for index, one in enumerate(steps)
-        if one.opname == "WITH_EXCEPT_START" and one.positions == steps[at].positions
-    ]
-    after = places[steps[at].argval] if steps[at].opname == "SEND" else at + 1
-    return bool(handlers) and _way(steps, places, after) not in [_way(steps, places, places[one]) for one in handlers]
+class BlockWatch:
+    """The variables around one block.
+
+    Args:
+        frame: The caller of `__enter__`. If that wraps the block for others, their frame is watched.
+        alone: Whether no other branch can change the variables meanwhile.
+        handler: The code of the handler. Nobody sees its arguments afterwards.
+    """
+
+    def __init__(self, frame: FrameType, *, alone: bool, handler: CodeType | None) -> None:
+        while frame.f_back is not None and _wraps(frame):
+            frame = frame.f_back
+        code = frame.f_code
+        self._frame = frame
+        self._source = source = _source(code, frame.f_lineno)
+        passed = () if code is handler else (*code.co_varnames[: code.co_argcount], *code.co_freevars)
+        shared = {*code.co_cellvars, *code.co_freevars} if alone else set()  # an inner function may change these
+        watched = (source.used | shared) & source.read_later
+        local = frame.f_locals
+        self._passed = {name: local[name] for name in passed if name in source.used and name in local}
+        self._watched = [name for name in watched if name in local]
+        self._before = self._states()
+
+    def _states(self) -> dict[str, str]:
+        local = self._frame.f_locals
+        values = {**self._passed, **{name: local.get(name) for name in self._watched}}
+        return {name: state_of(one) for name, one in values.items() if not isinstance(one, HandlerTransaction)}
+
+    def changes(self) -> list[str]:
+        """What the block has done that a later run would miss. Call it while the block is left."""
+        changed = [name for name, state in self._states().items() if state != self._before.get(name)]
+        return [JUMP, *changed] if has_jumped(self._frame) else changed
+
+    def missed(self, changes: Iterable[str]) -> str | None:
+        """The first of the *changes* of an earlier run that still matters, and that the skipped block has not made."""
+        now = self._states()
+        same = {name for name, state in self._before.items() if now.get(name) == state}
+        return next((name for name in changes if name in same or (name == JUMP and self._source.jumps)), None)
 
 
-def _way(steps: list[dis.Instruction], places: dict[int, int], index: int) -> list[Any]:
-    """What the instructions from *index* on do, up to the first decision."""
-    way: list[Any] = []
-    for _ in steps:
-        one = steps[index]
-        if one.opname == "SEND" or one.opname.startswith(("JUMP_FORWARD", "JUMP_BACKWARD")):
-            index = places[one.argval]
-            continue
-        index += 1
-        if one.opname.startswith(_PLUMBING):
-            continue
-        way.append((one.opname, None if one.opcode in dis.hasjrel else one.argrepr))
-        ends = one.opname.startswith(("RETURN", "RAISE", "RERAISE"))
-        if ends or one.opcode in dis.hasjrel or len(way) == _MOST_COMPARED:
-            break
-    return way
-
-
-def stale_variable(frame: FrameType) -> str | None:
-    """A variable that has a value now, that the block changes, and that is read after it. *frame* enters the block."""
-    names = _passed_on(frame.f_code, frame.f_lineno)
-    for name, by_method in names:
-        if name in frame.f_locals and (not by_method or isinstance(frame.f_locals[name], list | dict | set)):
-            return name
-    return None
+def _wraps(frame: FrameType) -> bool:
+    """Whether *frame* only enters a block for its caller."""
+    both = (frame, frame.f_back)
+    return frame.f_code.co_name in _ENTERS or any(one and one.f_globals.get("__name__") == "contextlib" for one in both)
 
 
 @lru_cache(256)
-def _passed_on(code: CodeType, line: int) -> tuple[tuple[str, bool], ...]:
-    """Those variables, each with whether the block only calls a method that may change it."""
+def _source(code: CodeType, line: int) -> _Source:
     try:
         module = ast.parse("".join(linecache.getlines(code.co_filename)))
     except (SyntaxError, ValueError):
-        return ()
-    functions = [one for one in ast.walk(module) if isinstance(one, _SCOPES) and _spans(one, line)]
-    blocks = [
-        one for one in ast.walk(module) if isinstance(one, ast.With | ast.AsyncWith) and one.lineno <= line
-        and line <= (one.items[-1].context_expr.end_lineno or 0)
-    ]  # fmt: skip
-    if not functions or not blocks:
-        return ()
-    function, block = max(functions, key=lambda one: one.lineno), blocks[-1]
-    conns = {one.id for item in block.items if item.optional_vars for one in _names([item.optional_vars])}
-    skipped = list(dropwhile(lambda line: conns.isdisjoint(one.id for one in _names([line])), block.body))
-    set_there = dict(sorted((found for line in skipped for found in _changed(line)), reverse=True))
+        return _Source()
+    around = [
+        one
+        for one in ast.walk(module)  # outer nodes come first
+        if isinstance(one, (*_SCOPES, ast.With, ast.AsyncWith)) and one.lineno <= line <= (one.end_lineno or 0)
+    ]
+    function = next((one for one in reversed(around) if isinstance(one, _SCOPES)), None)
+    block = next((one for one in reversed(around) if isinstance(one, ast.With | ast.AsyncWith)), None)
+    if function is None or block is None:
+        return _Source()
     first: dict[str, ast.Name] = {}
     for one in _names(ast.iter_child_nodes(function)):
         if one.lineno > (block.end_lineno or 0):
             first.setdefault(one.id, one)
-    return tuple(one for one in set_there.items() if one[0] in first and isinstance(first[one[0]].ctx, ast.Load))
-
-
-def _changed(statement: ast.stmt) -> Iterator[tuple[str, bool]]:
-    """The variables that *statement* changes, each with whether that is only by a method."""
-    yield from ((one.id, False) for one in _names([statement]) if isinstance(one.ctx, ast.Store))
-    for one in ast.walk(statement):
-        if isinstance(one, ast.Attribute | ast.Subscript) and isinstance(one.value, ast.Name):
-            name = one.attr if isinstance(one, ast.Attribute) else None
-            if isinstance(one.ctx, ast.Store) and name != "value":
-                yield one.value.id, False
-            elif name in _CHANGES:
-                yield one.value.id, True
-
-
-def _spans(node: ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda, line: int) -> bool:
-    return node.lineno <= line <= (node.end_lineno or 0)
+    inside = [one for statement in block.body for one in ast.walk(statement)]
+    return _Source(
+        frozenset(one.id for one in inside if isinstance(one, ast.Name)),
+        frozenset(name for name, one in first.items() if isinstance(one.ctx, ast.Load)),
+        any(isinstance(one, ast.Return | ast.Break | ast.Continue) for one in inside),
+    )
 
 
 def _names(nodes: Iterable[ast.AST]) -> Iterator[ast.Name]:
-    """The uses of variables in *nodes*, in the order in which Python comes to them. Inner functions are left out."""
+    """The uses of variables in *nodes*, in the order in which Python comes to them. Inner functions only read."""
     for node in nodes:
         if isinstance(node, ast.Name):
             yield node
@@ -129,5 +127,10 @@ def _names(nodes: Iterable[ast.AST]) -> Iterator[ast.Name]:
         elif isinstance(node, _COMPREHENSIONS):
             own = {one.id for one in _names(each.target for each in node.generators)}
             yield from (one for one in _names(ast.iter_child_nodes(node)) if one.id not in own)
-        elif not isinstance(node, _SCOPES):
+        elif isinstance(node, _SCOPES):
+            own = {one.arg for one in ast.walk(node.args) if isinstance(one, ast.arg)}
+            inner = list(_names(ast.iter_child_nodes(node)))
+            own |= {one.id for one in inner if isinstance(one.ctx, ast.Store)}
+            yield from (one for one in inner if one.id not in own)
+        else:
             yield from _names(ast.iter_child_nodes(node))

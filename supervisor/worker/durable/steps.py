@@ -34,7 +34,7 @@ from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_SIGNALS, MAX_STEP_NAME_BYTES, Afresh, Signal, Waiting, inside_step, round_of
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import children, stored_errors
-from supervisor.worker.durable.branches import Branch, Tree, here, running
+from supervisor.worker.durable.branches import STRANGER, Branch, Tree, here, running
 from supervisor.worker.durable.call import BRANCH_END, TIMER, Call, Procedure, label_of
 from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
@@ -323,7 +323,7 @@ class WorkerSteps:
         if tree.root_key in (None, key):  # middleware, before or after the handler
             return tree.root
         if key not in self._strangers:  # it was not started in a way that watch.py notices
-            self._strangers[key] = stranger = tree.spawn(tree.root, None, own=True)
+            self._strangers[key] = stranger = tree.spawn(tree.root, STRANGER, own=True)
             stranger.is_stranger = True
             del tree.others[stranger]
         return self._strangers[key]

@@ -4,6 +4,7 @@ The causes, in the order in which they are tried:
 
     a call has that step's arguments, but another turn or branch    it takes the step
     the step only ordered events                                     it is passed over
+    a branch that is about to end may lead there                     it ends
     the step's branch waits for its turn at a lock or a pool         others go first
     the handler had acted on an error that is about to be retried    it gets the error again
     an older step has to run first                                   that one runs, and no new one
@@ -20,6 +21,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.branches import STRANGER
 from supervisor.worker.durable.call import CANCELLED, Unsure
 from supervisor.worker.durable.rest import BranchStates
 
@@ -46,12 +48,17 @@ class Stuck:
             return of.patience.is_out and await of.order(await of.waits.over(timers_only=True))
         if self._match() or (wanted := journal.wanted) is None:
             return True
+        if STRANGER in wanted.origin.branch and not of.patience.is_out:
+            return False  # such a branch is only known once it asks
         if not wanted.had_effect:
             journal.pass_over()
             return True
         if await self._release(actions=False):
             return True
-        if not self._is_queued(wanted) and (acted := await self._explain(wanted)) is not None:
+        if (call := journal.next_end()) is not None:
+            return await of.hand(call)
+        queued = BranchStates(of.tree).queued(wanted.origin.branch)
+        if not queued and (acted := await self._explain(wanted)) is not None:
             return acted
         if (call := journal.next_due(any_=True)) is not None:
             return await of.hand(call)
@@ -66,7 +73,7 @@ class Stuck:
         while (wanted := journal.wanted) is not None and journal.match_loosely(pending.loose, wanted):
             matched = True
             pending.sort_loose(journal)
-            if journal.is_someones_turn:
+            if journal.next_due() is not None:
                 break
         return matched
 
@@ -76,13 +83,6 @@ class Stuck:
         chosen = [call for call in pending.ended if actions or not call.is_action]
         pending.ended = [call for call in pending.ended if not actions and call.is_action]
         return await self._of.order(chosen)
-
-    def _is_queued(self, wanted: Entry) -> bool:
-        """Whether the branch of *wanted*, or the one that is to start it, waits for its turn."""
-        tree, name = self._of.tree, wanted.origin.branch
-        while (owner := tree.holder(name)) is None and name:
-            name = name.rpartition("/")[0]
-        return owner is not None and BranchStates(tree).queued(owner)
 
     async def _explain(self, wanted: Entry) -> bool | None:
         """Try what may lead the handler to *wanted*. None if the run may go on without it. Raises Unsure."""

@@ -12,10 +12,11 @@ Elsewhere: the connection of a block that is left (db/connections/committed_step
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 import time
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
@@ -27,13 +28,14 @@ from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
-from supervisor.worker.durable.skipped_block import has_jumped, stale_variable
+from supervisor.worker.durable.skipped_block import JUMP, BlockWatch
 from supervisor.worker.transactions import HandlerTransaction
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
 
-KEEP_VALUE = (
+_STOP: Final = "stop"
+KEEP_VALUE: Final = (
     "Keep what the block reads in the step's value: tx = job.step_transaction(name), set tx.value in the block, and "
     "read tx.value after it"
 )
@@ -53,13 +55,11 @@ class WorkerStepTransaction(HandlerTransaction):
         self._used = False
         self._began = 0.0
         self._accepted = False
-        self._jumped = False
+        self._changes: list[str] = []
         self.value: Any = None
 
     async def __aenter__(self) -> Any:
-        frame = sys._getframe(1)
-        if not await self._steps.on_loop(self._next(), self._begin()):
-            self._skip(frame)
+        if not await self._steps.on_loop(self._next(), self._begin(sys._getframe(1))):
             return AsyncCommittedConnection.make()
         try:
             return await super().__aenter__()
@@ -72,7 +72,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
-        self._jumped = error is None and has_jumped(sys._getframe(1))
+        self._changes = self._watch.changes() if error is None else []
         try:
             caught = await super().__aexit__(kind, error, trace)
         except BaseException as refused:
@@ -82,8 +82,7 @@ class WorkerStepTransaction(HandlerTransaction):
         return caught
 
     def __enter__(self) -> Any:
-        if not self._steps.in_thread(self._next(), self._begin()):
-            self._skip(sys._getframe(1))
+        if not self._steps.in_thread(self._next(), self._begin(sys._getframe(1))):
             return CommittedConnection.make()
         try:
             return super().__enter__()
@@ -96,7 +95,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
-        self._jumped = error is None and has_jumped(sys._getframe(1))
+        self._changes = self._watch.changes() if error is None else []
         try:
             caught = super().__exit__(kind, error, trace)
         except BaseException as refused:
@@ -112,13 +111,17 @@ class WorkerStepTransaction(HandlerTransaction):
         self._used, self._accepted = True, False
         return self._call
 
-    def _begin(self) -> Procedure:
+    def _begin(self, caller: FrameType) -> Procedure:
         """Return whether the block has to run."""
-        call = self._call
-        yield from self._steps.ask(call)
+        call, steps = self._call, self._steps
+        yield from steps.ask(call)
+        if call.delivered and call.stored.state == "failed":
+            raise steps.error_of(call)
+        handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
+        self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
         if call.delivered:
-            if call.stored.state == "failed":
-                raise self._steps.error_of(call)
+            steps.skipped_block = call.label
+            self._read_value()
             return False
         self._began = time.monotonic()
         inside_step.set(call)
@@ -126,21 +129,19 @@ class WorkerStepTransaction(HandlerTransaction):
         self._span.__enter__()
         return True
 
-    def _skip(self, frame: FrameType) -> None:
-        call = self._call
-        self._steps.skipped_block = call.label
-        self._read_value()
-        if call.stored.again == "stop" and self._steps.conductor.journal.has_code_of(call.stored):
-            reason = (
-                "its block was left by return, break or continue, but it runs only once: move that behind the block"
-            )
-            self._steps.refuse(call.label, f"{reason}. {KEEP_VALUE}")
-        if call.stored.origin is not None and (name := stale_variable(frame)) is not None:
-            reason = f"its block changes {name!r}, which is read after it, but the block runs only once. {KEEP_VALUE}"
-            self._steps.refuse(call.label, reason)
-
     def _skipped(self, error: BaseException | None) -> bool:
+        """The block is left that an earlier run has committed. Return whether to swallow *error*."""
         self._read_value()
+        mark, *changes = (self._call.stored.again or "-").split()
+        missed = self._watch.missed(changes) if mark == _STOP else None
+        if missed == JUMP:
+            reason = (
+                "its block was left by return, break or continue, but later runs skip it: move that behind the block"
+            )
+            self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
+        if missed is not None:
+            reason = f"its block has changed {missed!r}, which is used after it, but later runs skip the block"
+            self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
         return isinstance(error, AlreadyCommitted)
 
     def _read_value(self) -> None:
@@ -195,7 +196,8 @@ class WorkerStepTransaction(HandlerTransaction):
 
     def _note(self) -> StepNote:
         call, conductor, job = self._call, self._steps.conductor, self._run.job
-        step = call.stored._replace(state="done", value=self._text(), again="stop" if self._jumped else None)
+        again = " ".join([_STOP, *self._changes]) if self._changes else None
+        step = call.stored._replace(state="done", value=self._text(), again=again)
         if conductor.quiet:  # else another branch may be first
             step = step._replace(seen=conductor.journal.next_count())
         self._step = step

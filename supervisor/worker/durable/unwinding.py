@@ -1,7 +1,8 @@
 """Ends the branches of a run that is halted.
 
-Tasks are cancelled, all at once, so that none of them sees the end of another one as a value. A thread cannot be
-cancelled: it gets Waiting from the step or the wait that it is in, or from its next one.
+Tasks are cancelled, all at once, so that none of them sees the end of another one as a value. A thread gets Waiting:
+from the step or the wait that it is in, from its next one, or where it waits for another thread at a queue, an event or
+a future. A thread that does anything else is not interrupted.
 
 Always true: a branch that catches this and asks for another step is ended again, and so are those that wait for it.
 
@@ -10,12 +11,14 @@ Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
 
 from __future__ import annotations
 
+import ctypes
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import Waiting
+from supervisor.worker.durable.rest import BranchStates
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.branches import Branch, Tree
@@ -29,6 +32,7 @@ class Unwinding:
         self._run = run
         self._tree = tree
         self._late: list[Branch] = []
+        self._freed: set[Branch] = set()
         self.begun = False
         self.root_cancels = 0
         """How often it has cancelled the handler's own task."""
@@ -51,8 +55,9 @@ class Unwinding:
         stopped = self._run.stop_reason is not None
         # When a run is stopped, its task is cancelled already. A second time would cut its cleaning up short.
         spared = {one for one in chosen if first and stopped and one.task and one.task.cancelling() and not one.call}
+        self.free_threads()  # first, so that none of them sees the end of another one
         for branch in dict.fromkeys(chosen):
-            if branch.ended or not branch.own or branch in spared:
+            if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):
                 continue
             future = None if branch.call is None else branch.call.future
             waits = future is not None and not future.done()
@@ -62,6 +67,41 @@ class Unwinding:
                 future.set_exception(_raised(why, alone=alone, first=first or tree.over))
             elif branch.task is not None:
                 self.root_cancels += branch.task.cancel() and branch is tree.root
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether threads are left that it may have to end."""
+        return bool(self._threads())
+
+    def _threads(self) -> list[Branch]:
+        root = self._tree.root
+        alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
+        # The handler may wait for any of its threads, in a `finally`.
+        return [one for one in alive if one.belongs or (one.own and not root.ended)] if self._tree.others else []
+
+    def free_threads(self) -> None:
+        """End the threads that wait for others without a time limit: those others are being ended."""
+        states = BranchStates(self._tree)
+        for branch in self._threads():
+            if (found := states.condition_of(branch)) is not None and branch not in self._freed:
+                self._freed.add(branch)  # once: afterwards it may be cleaning up
+                if not _interrupt(branch.thread or 0, *found):
+                    self._freed.discard(branch)
+
+
+def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
+    """Raise Waiting in *thread*, in `Condition.wait`. That restores its lock after any error, as after Ctrl-C."""
+    if not condition.acquire(blocking=False):
+        return False
+    try:  # nobody can wake the thread meanwhile, so the error comes at just that place
+        if waiter not in condition._waiters:
+            return False
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Waiting))
+        condition._waiters.remove(waiter)
+        waiter.release()
+        return True
+    finally:
+        condition.release()
 
 
 def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 IN_PLACE_S: Final = 5.0
 """A job stays in its worker for a pause of up to this length."""
 
+_SINCE_EARLIER_RUN_S: Final = 3600.0
+"""Stands for the time that a wait has lasted in earlier runs. Then all branches had come to rest."""
 _LOOK_S: Final = 0.2
 _PASSED: Final = "TimeoutError: the time limit has passed"
 
@@ -56,6 +58,8 @@ class Waits:
         step = call.step
         if step is not None and step.state in ("waiting", "woken") and step.left_s is not None:
             call.due = self._journal.read_at + step.left_s
+        if step is not None and step.state in ("waiting", "woken"):
+            call.took_s = _SINCE_EARLIER_RUN_S
         if step is not None:
             call.step = step._replace(state="waiting", seen=None, again=None, ends=None)
         if isinstance(call, Timer):
@@ -114,7 +118,7 @@ class Waits:
                 self.discard(call)
                 if call.step is None:
                     self._journal.begin(call)
-                call.ends(state, value, 0.0, _PASSED if isinstance(call, Timer) else None)
+                call.ends(state, value, call.took_s + now - call.asked_at, _PASSED if isinstance(call, Timer) else None)
                 over.append(call)
         return over
 

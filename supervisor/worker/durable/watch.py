@@ -19,7 +19,7 @@ import contextvars
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
 from types import FrameType, coroutine
@@ -28,12 +28,12 @@ from typing import Any, Final, TypeVar
 from supervisor.model.steps import Waiting, inside_step
 from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, running
 from supervisor.worker.durable.call import Call, Timer
+from supervisor.worker.durable.origin import mark_of
 
 T = TypeVar("T")
 
-_BETWEEN: Final = frozenset(
-    {"asyncio", "anyio", "concurrent", "contextlib", "threading", "sentry_sdk", "opentelemetry"}
-)
+_WRAPPERS: Final = ("sentry_sdk", "opentelemetry")
+_BETWEEN: Final = frozenset({"asyncio", "anyio", "concurrent", "contextlib", "threading", *_WRAPPERS})
 """Packages that start a task, a thread or a timer for their caller."""
 _LIMITS: Final = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout"})
 """The functions by which asyncio ends a wait whose time has passed."""
@@ -53,9 +53,9 @@ def watch(loop: asyncio.AbstractEventLoop | None) -> None:
         setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
 
 
-def _starting() -> Branch | None:
-    """The branch that the caller is in, unless it is in a step."""
-    branch = running.get(here()) if running else None
+def _starting(thread: int | None = None) -> Branch | None:
+    """The branch that the caller is in, or that of its *thread*, unless it is in a step."""
+    branch = running.get(thread or here()) if running else None
     return None if branch is None or branch.call is not None or branch.tree.over else branch
 
 
@@ -82,8 +82,9 @@ class _Tasks:
         parent = _starting()
         if parent is None or not asyncio.iscoroutine(coro):
             return self._make(loop, coro, options)
-        branch = parent.tree.spawn(parent, coro, own=_by_application(parent))
-        branch.coroutine = coro
+        mark = mark_of(_arguments(coro)) if _in_any_order() else ""
+        branch = parent.tree.spawn(parent, coro, _arguments(coro), own=_by_application(parent), mark=mark)
+        branch.coroutine, branch.strayed = coro, bool(mark)
         followed: Any = _as_branch(branch, coro)
         followed.__qualname__ = getattr(coro, "__qualname__", "branch")
         key = here()
@@ -103,6 +104,21 @@ class _Tasks:
             return asyncio.Task(coro, loop=loop, **options)
         task: asyncio.Task[Any] = self._before(loop, coro, **options)
         return task
+
+
+def _in_any_order() -> bool:
+    """Whether `as_completed` has called the task factory. It starts its coroutines in the order of a set."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _BETWEEN:
+        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompletedIterator")):
+            return True
+        frame = frame.f_back
+    return False
+
+
+def _arguments(coro: Any) -> Iterator[object]:
+    if (frame := getattr(coro, "cr_frame", None)) is not None:
+        yield from frame.f_locals.values()
 
 
 async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
@@ -151,8 +167,9 @@ def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, 
             return value
         finally:
             sent = None  # an error would refer to this frame
-        if awaits is not None and branch.call is None and not _are_tasks(awaits):
-            branch.strayed = tree.strayed = True
+        if branch.call is None and not _are_tasks(awaits):
+            branch.strayed = True
+            tree.strayed = tree.strayed or awaits is not None
         try:
             go_on, sent = coro.send, (yield awaits)
         except GeneratorExit:
@@ -211,9 +228,10 @@ def _watch_threads() -> None:
             step.branch.tree.threads.add(future)
             future.add_done_callback(step.branch.tree.threads.discard)
             return future
-        if (parent := _starting()) is None:
+        # A plain handler may have an event loop of its own, whose tasks are no branches.
+        if (parent := _starting() or _starting(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
-        branch = parent.tree.spawn(parent, function, own=_by_application(parent))
+        branch = parent.tree.spawn(parent, function, args, own=_by_application(parent))
         branch.pool = pool
         try:
             future = branch.work = submit(pool, _in_thread, branch, partial(function, *args, **options))
@@ -226,11 +244,10 @@ def _watch_threads() -> None:
     @wraps(start)
     def watched_start(thread: threading.Thread) -> None:
         parent = _starting()
-        if parent is None or sys._getframe(1).f_globals.get("__name__") == ThreadPoolExecutor.__module__:
+        # Threads that a library starts, such as those of a pool, serve other jobs too.
+        if parent is None or is_library(_starter(sys._getframe(1)).f_globals, parent.tree.package):
             return start(thread)
-        if not _by_application(parent):
-            return start(thread)
-        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), own=True)
+        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
         thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
         try:
             return start(thread)
@@ -241,6 +258,13 @@ def _watch_threads() -> None:
 
     ThreadPoolExecutor.submit = watched_submit  # type: ignore[assignment, method-assign]
     threading.Thread.start = watched_start  # type: ignore[assignment, method-assign]
+
+
+def _starter(frame: FrameType) -> FrameType:
+    """The caller of `Thread.start`, past the wrappers of other packages."""
+    while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith(_WRAPPERS):
+        frame = frame.f_back
+    return frame
 
 
 def _in_step(step: Call, work: Callable[[], T]) -> T:

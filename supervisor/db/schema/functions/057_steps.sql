@@ -105,16 +105,17 @@ begin
         return;
     end if;
     insert into {schema}.step as s (
-        job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, until, origin, seen, again)
+        job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, until, origin, seen, again,
+        took_s)
     select p_ids[i], p_names[i], p_numbers[i], p_places[i], p_kinds[i], p_states[i], p_vals[i]::json, p_failures[i], p_errors[i],
            v_now - make_interval(secs => coalesce(p_ran_s[i], 0)),
            case when p_states[i] in ('done', 'failed') and p_ran_s[i] is not null then v_now end,
-           v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i]
+           v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i]
       from unnest(v_kept) as i
         on conflict (job_id, name, number) do update
        set kind = excluded.kind, state = excluded.state, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error),
-           origin = excluded.origin, seen = excluded.seen, again = excluded.again,
+           origin = excluded.origin, seen = excluded.seen, again = excluded.again, took_s = coalesce(excluded.took_s, s.took_s),
            -- A wait that was given up goes on as it was if the attempt fails, so it keeps what it has.
            value = case when excluded.state = 'woken' then s.value else excluded.value end,
            ended_at = case when excluded.state <> 'begun' then coalesce(excluded.ended_at, s.ended_at) end,
@@ -168,10 +169,10 @@ $fn$;
 --          its wait has ended (ends, value) how many seconds ago (ago_s).
 create or replace function {schema}.journal_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer,
-               origin text, seen integer, again text, left_s float8, ends text, ago_s float8, last_error text)
+               origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text)
 language sql as $fn$
     select s.name, s.number, s.place, s.kind, s.state,
-           (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again,
+           (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
            extract(epoch from s.until - t.now)::float8, e.state, extract(epoch from t.now - e.at)::float8,
            case when s.origin is null and s.state = 'begun' then s.last_error end
       from (select clock_timestamp() as now offset 0) t
