@@ -209,7 +209,7 @@ async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
     await wait_until_async(lambda: (3, "done") in sink.events(), 5)
     slots.take([claimed(4, "x.thread"), claimed(5, "x.thread")])
     await wait_until_async(lambda: len(sink.runs) == 5, 5)
-    assert threads_ran == [3, 4, 5]
+    assert threads_ran in ([3, 4, 5], [3, 5, 4]), "the last two run side by side"
 
 
 async def test_what_fails_at_a_start_fails_before_the_handler_is_called(
