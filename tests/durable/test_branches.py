@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 import anyio
 import pytest
 
-from supervisor import Job, handler
+from supervisor import Backoff, Cancel, Job, handler
 from supervisor.testing import run_async
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
@@ -570,3 +570,51 @@ def test_a_job_leaves_while_wait_for_waits_for_the_clean_up_of_its_branch(stage)
             return "late"
 
     assert stage.play(order).result == "late"
+
+
+def test_a_wait_beside_a_step_that_never_works_does_not_renew_the_attempts(stage):
+    async def order(job: Job):
+        def charge():
+            stage.do("charge")
+            raise Cancel("no end") if len(stage.effects) > 50 else OSError("declined")
+
+        await asyncio.gather(job.wait_for("paid"), job.step("charge", charge, attempts=2, backoff=Backoff(60, 60)))
+
+    assert "declined" in stage.play(order, max_attempts=3).error("attempts")
+    assert len(stage.effects) == 6
+
+
+def test_branches_at_a_semaphore_that_share_a_made_name_without_arguments_stop_the_job(stage):
+    async def bill(job: Job):
+        room = asyncio.Semaphore(1)
+
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            async with room:
+                async with job.step_transaction(f"book {job.id}") as conn:
+                    await conn.execute("select")
+                    stage.do("book", who)
+                await job.sleep("rest", DAY)
+
+        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
+
+    assert "waits for its turn" in stage.play(bill).error("step")
+    assert stage.effects == ["book ann"]
+
+
+def test_a_thread_that_starts_another_one_is_not_left_behind(stage, monkeypatch):
+    def order(job: Job):
+        with ThreadPoolExecutor(2) as pool:
+            paid = pool.submit(job.sleep, "rest", DAY)
+            with monkeypatch.context() as patch:
+                patch.setattr(threading.Thread, "_bootstrap_inner", slowly)
+                told = pool.submit(job.step, "tell", stage.do, "tell")
+            paid.result()
+            return told.result()
+
+    def slowly(thread, begin=threading.Thread._bootstrap_inner):
+        time.sleep(0.3)  # as on a busy machine
+        begin(thread)
+
+    assert stage.start(order).effects == ["tell"]
+    assert stage.finish().result == "tell"

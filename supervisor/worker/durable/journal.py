@@ -93,7 +93,7 @@ class Journal:
         own = next((one for one in named if (one.lineage.name, one.turn) == (origin.branch, origin.turn)), None)
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
-        fitting = [one for one in named if one is own or self._may_have(one, origin)]
+        fitting = [one for one in named if one is own or self._may_have(one, entry)]
         best = max(fitting, key=lambda one: (likeness(one.digest, origin.digest), one is own), default=None)
         if best is None:
             return False
@@ -108,15 +108,22 @@ class Journal:
             self._exchange(best, origin, loose)
         return self._take(best, entry)
 
-    def _may_have(self, call: Call, origin: Origin) -> bool:
-        """Whether *call* may be the one from *origin*, in another branch or turn."""
-        if not tell_apart(call.digest, origin.digest):
+    def _may_have(self, call: Call, entry: Entry) -> bool:
+        """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
+        if not tell_apart(call.digest, entry.origin.digest):
             return False
-        if not is_blank(call.digest):
-            return True
-        # Nothing says that it is the same item, and the branch that has stored the step is still to come.
         states = BranchStates(self._tree)
-        return not (states.queued(origin.branch, for_items=False) and states.has_literal(call.branch, call.name))
+        if not is_blank(call.digest) or not states.queued(entry.origin.branch, for_items=False):
+            return True
+        # The branch that has stored the step is still to come, and only the name could say that this is its item.
+        if states.has_literal(call.branch, call.name):
+            return False
+        raise Unsure(
+            entry.step,
+            "another branch now asks for it, while the one that began it waits for its turn at a lock or a pool. It "
+            "has no arguments, so it is unknown whether both mean the same. Give each item a name of its own, and "
+            "begin each item with a `job.step` that has the item among its arguments",
+        )
 
     def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
         """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""

@@ -190,6 +190,8 @@ class BranchStates:
         if local.get("timeout") not in (None, -1):
             return False
         if name == "Condition.wait":
+            if any(one.f_code.co_qualname == "Thread.start" for one in self._stack(branch)[-3:]):
+                return False  # the new thread lets it go on. Until then it has this thread's id for Python 3.11
             return local.get("waiter") in local["self"]._waiters  # one that is notified has left this list
         return name in ("Thread.join", "Thread._wait_for_tstate_lock") and local["self"].ident in self._threads
 

@@ -97,6 +97,14 @@ begin
                        'expired', 'unavailable', 'held') then
         raise exception 'unknown event %', quote_literal(p_event) using errcode = '22023';
     end if;
+    -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far, for ever.
+    if p_event = 'waiting' then
+        if exists (select from {schema}.step s
+                    where s.job_id = p_job.id and s.state = 'begun' and s.failures > 0 and s.until is not null
+                      and s.origin is not null and s.seen is null) then
+            v_attempts := p_job.attempts - (p_job.lease is not null)::integer;
+        end if;
+    end if;
     if p_event = 'unavailable' and {schema}.lacks_alone(p_job, p_reason) then
         p_event := 'failed';
         v_attempts := p_job.attempts;
