@@ -12,8 +12,11 @@ import pytest
 
 from supervisor import Backoff, Cancel, Job, handler
 from supervisor.testing import run_async
+from supervisor.worker.durable import branches
+from supervisor.worker.durable.rest import BranchStates
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.support.waiting import wait_until
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
@@ -547,8 +550,8 @@ def test_as_completed_has_the_same_order_in_each_run_although_it_starts_a_set(st
             return number
 
         await job.step("begin", stage.do, "begin")
-        kept.append(branches := [one(number) for number in range(20)])  # so that each run has other addresses
-        seen.append([await each for each in asyncio.as_completed(branches)])
+        kept.append(all_ := [one(number) for number in range(20)])  # so that each run has other addresses
+        seen.append([await each for each in asyncio.as_completed(all_)])
         await job.sleep("rest", DAY)
 
     kept, seen = [], []
@@ -602,19 +605,42 @@ def test_branches_at_a_semaphore_that_share_a_made_name_without_arguments_stop_t
     assert stage.effects == ["book ann"]
 
 
-def test_a_thread_that_starts_another_one_is_not_left_behind(stage, monkeypatch):
+def test_a_thread_that_starts_another_one_is_not_interrupted(stage, monkeypatch):
+    """Python 3.11 may give its error to the new thread, and then the work of that one never ends."""
+
     def order(job: Job):
-        with ThreadPoolExecutor(2) as pool:
-            paid = pool.submit(job.sleep, "rest", DAY)
-            with monkeypatch.context() as patch:
-                patch.setattr(threading.Thread, "_bootstrap_inner", slowly)
-                told = pool.submit(job.step, "tell", stage.do, "tell")
-            paid.result()
-            return told.result()
+        branch = branches.running[threading.get_ident()]
 
-    def slowly(thread, begin=threading.Thread._bootstrap_inner):
-        time.sleep(0.3)  # as on a busy machine
-        begin(thread)
+        def look(thread, begin=threading.Thread._bootstrap_inner):
+            try:
+                wait_until(lambda: thread._started._cond._waiters, 5, "the handler waits for its new thread")
+                found.append(BranchStates(branch.tree).condition_of(branch))
+            finally:
+                begin(thread)
 
-    assert stage.start(order).effects == ["tell"]
-    assert stage.finish().result == "tell"
+        with monkeypatch.context() as patch, ThreadPoolExecutor(1) as pool:
+            patch.setattr(threading.Thread, "_bootstrap_inner", look)
+            pool.submit(int)
+
+    found = []
+    assert (stage.play(order).status, found) == ("done", [None])
+
+
+def test_branches_at_a_semaphore_whose_items_look_alike_stop_the_job(stage):
+    class Customer:
+        def __init__(self, name):
+            self._name = name
+
+    async def bill(job: Job):
+        room = asyncio.Semaphore(1)
+
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            async with room:
+                await job.step("charge", lambda customer: stage.do(customer._name), Customer(who))
+                await job.sleep("rest", DAY)
+
+        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
+
+    assert "waits for its turn" in stage.play(bill).error("step")
+    assert stage.effects == ["ann"]

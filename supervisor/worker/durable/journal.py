@@ -25,7 +25,7 @@ from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.worker.durable.branches import Branch, Tree
 from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
-from supervisor.worker.durable.origin import FORGOTTEN, Origin, is_blank, likeness, tell_apart
+from supervisor.worker.durable.origin import FORGOTTEN, Origin, is_blank, is_partial, likeness, tell_apart
 from supervisor.worker.durable.rest import BranchStates
 
 
@@ -112,17 +112,17 @@ class Journal:
         """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
         if not tell_apart(call.digest, entry.origin.digest):
             return False
-        states = BranchStates(self._tree)
-        if not is_blank(call.digest) or not states.queued(entry.origin.branch, for_items=False):
+        states, blank = BranchStates(self._tree), is_blank(call.digest)
+        if not (blank or is_partial(call.digest)) or not states.queued(entry.origin.branch, for_items=False):
             return True
-        # The branch that has stored the step is still to come, and only the name could say that this is its item.
-        if states.has_literal(call.branch, call.name):
+        # The branch that has stored the step is still to come, and the arguments may not say that this is its item.
+        if blank and states.has_literal(call.branch, call.name):
             return False
         raise Unsure(
             entry.step,
-            "another branch now asks for it, while the one that began it waits for its turn at a lock or a pool. It "
-            "has no arguments, so it is unknown whether both mean the same. Give each item a name of its own, and "
-            "begin each item with a `job.step` that has the item among its arguments",
+            "another branch now asks for it, while the one that began it waits for its turn at a lock or a pool. Its "
+            "arguments do not show whether both mean the same. Give each item a name of its own, and begin each item "
+            "with a `job.step` whose arguments are plain values",
         )
 
     def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:

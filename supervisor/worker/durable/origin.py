@@ -33,6 +33,8 @@ FORGOTTEN: Final = "0 - - "
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
 _FIXED: Final = (*_PRINTABLE, tuple, frozenset)
+_PARTLY: Final = "?"
+"""Ends the digest of arguments among which is an object that shows nothing of itself."""
 _MOST_VALUES: Final = 5000
 _DEEPEST: Final = 8
 
@@ -72,12 +74,15 @@ def digest_of(
         salt: With another one, equal values give another digest.
         key: The step's own key. It is left out, because it follows from the origin.
     """
-    text = "" if not args else repr(args) if _PLAIN.issuperset(map(type, args)) else _Writer().write(args)
+    if _PLAIN.issuperset(map(type, args)):
+        first = _part(salt, repr(args) if args else "", key)
+    else:
+        first = _part(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
     if function is None or (type(function) is FunctionType and not (function.__closure__ or function.__defaults__)):
-        return f"{_part(salt, text, key)}.."
+        return f"{first}.."
     bound = _bound(function)
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
-    return ".".join(_part(salt, one, key) for one in (text, *(_Writer().write(each) if each else "" for each in both)))
+    return ".".join([first, *(_part(salt, _Writer().write(each) if each else "", key) for each in both)])
 
 
 def _part(salt: int, text: str, key: str | None) -> str:
@@ -93,6 +98,11 @@ def likeness(one: str, other: str) -> int:
 def is_blank(digest: str) -> bool:
     """Whether *digest* is that of a call without any arguments."""
     return not digest.strip("." + NO_DIGEST)
+
+
+def is_partial(digest: str) -> bool:
+    """Whether calls with this digest may still have different arguments."""
+    return _PARTLY in digest
 
 
 def tell_apart(one: str, other: str) -> bool:
@@ -137,6 +147,7 @@ class _Writer:
     def __init__(self, *, by_id: bool = True) -> None:
         self._by_id = by_id
         self._left = _MOST_VALUES
+        self.partly = False
 
     def write(self, value: Any, depth: int = 0) -> str:
         self._left -= 1
@@ -157,7 +168,9 @@ class _Writer:
             return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
         if issubclass(kind, type | FunctionType):
             return str(value.__qualname__)
-        return f"{kind.__name__}{inner(_attributes(value, by_id=self._by_id))}"
+        attributes = _attributes(value, by_id=self._by_id)
+        self.partly = self.partly or not attributes
+        return f"{kind.__name__}{inner(attributes)}"
 
 
 def _first(pair: tuple[str, Any]) -> str:
