@@ -1,12 +1,14 @@
-"""Reports failed attempts to Sentry.
+"""Reports failed attempts and the spans of runs to Sentry.
 
     sentry_sdk.init(dsn="...", integrations=[SupervisorIntegration()])      in a module of the handlers
 
 Each attempt that fails becomes one event with the id, the kind and the queue of its job. `Retry`, `Snooze` and
-interrupted runs become none. What a handler sets on Sentry's scopes, and its breadcrumbs, stay with its run.
+interrupted runs become none. What a handler sets on Sentry's scopes, and its breadcrumbs, stay with its run. Each run
+is a span, in the trace of the producer if that has this integration too, and otherwise in a new one.
 
 Always true: nothing here opens a connection or starts a thread before the first event of a process, so `init` may run
-before workers are forked.
+before workers are forked. No event has the variables of this package's frames. In a process with keys of encryption
+no event has any variables: a decrypted value may be in each frame.
 
 Elsewhere: which attempts have failed (worker/invoke.py); the page for users (docs/hooks.md). Needs
 the extra `sentry`.
@@ -14,16 +16,20 @@ the extra `sentry`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 import sentry_sdk
 from sentry_sdk.integrations import Integration
-from sentry_sdk.scope import use_isolation_scope
+from sentry_sdk.scope import add_global_event_processor, use_isolation_scope
 
+from supervisor.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, carry
+from supervisor.errors import SettingsInvalid
 from supervisor.model.hooks import middleware, on_error, on_worker_stop
 from supervisor.model.job import Job
+from supervisor.model.outcome import is_failure
+from supervisor.runtime.encryption import keyring
 
 if TYPE_CHECKING:
     from sentry_sdk import Scope
@@ -32,12 +38,16 @@ if TYPE_CHECKING:
 __all__ = ["SupervisorIntegration"]
 
 _FLUSH_S: Final = 2.0
+_HEADERS: Final = ("sentry-trace", "baggage")
+_OPERATION: Final = "queue.process"
+_ORIGIN: Final = "auto.queue.pg_supervisor"
+_HAS_TRANSACTIONS: Final = sentry_sdk.VERSION.startswith("2.")
 _scopes: Final[ContextVar[dict[int, Scope]]] = ContextVar("sentry_scopes")
 """The scopes of the runs of this context, by job. A failed attempt is reported after its scope has ended."""
 
 
 class SupervisorIntegration(Integration):
-    """Makes an event of each failed attempt."""
+    """Makes an event of each failed attempt, and a span of each run."""
 
     identifier = "pg_supervisor"
 
@@ -47,6 +57,8 @@ class SupervisorIntegration(Integration):
         on_worker_stop(_flush)
         middleware(_in_own_scope)
         on_error(_capture)
+        carry(_current_trace)
+        add_global_event_processor(_guard)
 
 
 def _is_on() -> bool:
@@ -65,7 +77,53 @@ def _in_own_scope(job: Job) -> Iterator[None]:
     with sentry_sdk.isolation_scope() as scope:
         _describe(scope, job)
         _scopes.set({**_scopes.get({}), job.id: scope})
-        yield
+        span = _start_span(job).__enter__()
+        failed = False
+        try:
+            yield
+        except BaseException as error:
+            failed = is_failure(error)
+            raise
+        finally:
+            _end_span(span, failed=failed)
+
+
+def _current_trace() -> Mapping[str, str]:
+    """The headers by which a run continues the trace of this producer. Empty outside of a span."""
+    if not _is_on() or sentry_sdk.get_current_span() is None:
+        return {}
+    return dict(sentry_sdk.get_current_scope().iter_trace_propagation_headers())
+
+
+def _start_span(job: Job) -> Any:
+    sdk: Any = sentry_sdk  # versions 2 and 3 have different functions
+    incoming = {name: value for name in _HEADERS if isinstance(value := job.headers.get(name), str)}
+    facts = {
+        MESSAGING_SYSTEM: SYSTEM,
+        MESSAGE_ID: str(job.id),
+        DESTINATION: job.queue,
+        "messaging.message.retry.count": job.attempt - 1,
+    }
+    sdk.get_isolation_scope().set_new_propagation_context()
+    if _HAS_TRANSACTIONS:
+        span = sdk.start_transaction(sdk.continue_trace(incoming, _OPERATION, job.kind, "task", _ORIGIN))
+        span.update_data(facts)
+        return span
+    if incoming:
+        sdk.continue_trace(incoming)
+    else:
+        sdk.new_trace()
+    own = {"sentry.op": _OPERATION, "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
+    return sdk.start_span(name=job.kind, attributes=facts | own, parent_span=None)
+
+
+def _end_span(span: Any, *, failed: bool) -> None:
+    """End *span* without its exception, because Sentry would take `Snooze` and waits for errors."""
+    if _HAS_TRANSACTIONS:
+        span.set_status("internal_error" if failed else "ok")
+    elif failed:
+        span.status = "error"
+    span.__exit__(None, None, None)
 
 
 def _describe(scope: Scope, job: Job) -> None:
@@ -86,6 +144,39 @@ def _capture(job: Job, error: BaseException) -> None:
     with use_isolation_scope(scope), sentry_sdk.new_scope() as inner:
         inner.add_event_processor(_unhandled)
         sentry_sdk.capture_exception(error)
+
+
+class _BeforeSend:
+    """Removes variables from each event, and then calls the application's own `before_send`."""
+
+    def __init__(self, own: Callable[[Event, Hint], Event | None] | None) -> None:
+        self._own = own
+
+    def __call__(self, event: Event, hint: Hint) -> Event | None:
+        _remove_variables(event)
+        return event if self._own is None else self._own(event, hint)
+
+
+def _guard(event: Event, hint: Hint) -> Event:
+    """Make sure that the client has _BeforeSend. A processor is too early: `attach_stacktrace` adds its stack later."""
+    options = sentry_sdk.get_client().options
+    if not isinstance(own := options.get("before_send"), _BeforeSend):
+        options["before_send"] = _BeforeSend(own)
+    return event
+
+
+def _remove_variables(event: Event) -> None:
+    """Remove the variables that may hold arguments, results or keys from the stacks of *event*."""
+    try:
+        everywhere = keyring() is not None
+    except SettingsInvalid:  # keys are meant, and this may be the event that reports it
+        everywhere = True
+    parts: Any = event
+    stacks = [one for name in ("exception", "threads") for one in parts.get(name, {}).get("values", ())]
+    for one in (parts, *stacks):
+        for frame in (one.get("stacktrace") or {}).get("frames", ()):
+            if everywhere or str(frame.get("module")).partition(".")[0] == __package__:
+                frame.pop("vars", None)
 
 
 def _unhandled(event: Event, hint: Hint) -> Event:

@@ -16,6 +16,7 @@ import typer
 from typer.exceptions import TyperException
 
 from supervisor.cli import debezium as debezium_commands
+from supervisor.cli import keys as key_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
@@ -129,6 +130,10 @@ needs.command("list")(need_commands.list_)
 needs.command("close")(need_commands.close)
 needs.command("open")(need_commands.open_)
 app.add_typer(needs)
+keys = typer.Typer(name="keys", no_args_is_help=True, help="Count what each key has encrypted; move it to a new key.")
+keys.command("list")(key_commands.list_)
+keys.command()(key_commands.reencrypt)
+app.add_typer(keys)
 
 
 def main(words: Sequence[str] | None = None, program: str = "supervisor") -> None:

@@ -3,7 +3,8 @@
     enqueue(...) --span--> headers {"traceparent": ..., "tracestate": ...} --> job --> run's span, linked
 
 The trace context travels in the job's headers, under the W3C names. So a job that plain SQL enqueues with such headers
-is linked too. If the caller sets headers with these names, they stay as they are.
+is linked too. If the caller sets headers with these names, they stay as they are. Another tracer can add headers of its
+own with `carry` (sentry.py).
 
 Always true: a process without OpenTelemetry, or without a provider and outside of any trace, pays only for one look
 into a dictionary. Nothing is imported, and no headers are added. An error in tracing never fails the enqueue. A span
@@ -15,7 +16,7 @@ Elsewhere: the spans of runs (worker/tracing.py); what users read (docs/traces.m
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -48,6 +49,12 @@ STEP_NAME: Final = "supervisor.step.name"
 STEP_NUMBER: Final = "supervisor.step.number"
 
 _tracer_of: tuple[object, Tracer] | None = None
+_carriers: Final[list[Callable[[], Mapping[str, str]]]] = []
+
+
+def carry(headers: Callable[[], Mapping[str, str]]) -> None:
+    """Give each job that this process enqueues the headers that *headers* returns then. It must not raise."""
+    _carriers.append(headers)
 
 
 class Sending:
@@ -68,6 +75,8 @@ class Sending:
 
     def carried(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
         """*jobs* with the trace context in their headers."""
+        for headers in _carriers:
+            jobs = _with_headers(jobs, headers())
         return jobs
 
     def stored(self, answers: Sequence[tuple[int, bool]]) -> None:
@@ -146,13 +155,16 @@ class _TracedSending(Sending):
             return
 
     def carried(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-        carrier = _carrier()
-        return [job.with_headers(carrier) for job in jobs] if carrier else jobs
+        return _with_headers(super().carried(jobs), _carrier())
 
     def stored(self, answers: Sequence[tuple[int, bool]]) -> None:
         if len(answers) == 1:
             self._span.set_attribute(MESSAGE_ID, str(answers[0][0]))
             self._span.set_attribute(CREATED, answers[0][1])
+
+
+def _with_headers(jobs: Sequence[NewJob], headers: Mapping[str, str]) -> Sequence[NewJob]:
+    return [job.with_headers(headers) for job in jobs] if headers else jobs
 
 
 def current_context() -> Mapping[str, str]:

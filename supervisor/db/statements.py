@@ -77,7 +77,7 @@ def render(text: str, schema: str) -> str:
         columns = job_columns.placeholder(name, row)
         if columns is not None:
             return _PLACEHOLDER.sub(filled, columns)
-        return found[0] if row else names.get(name, found[0])
+        return found[0] if row or name not in names else _PLACEHOLDER.sub(filled, names[name])
 
     return _PLACEHOLDER.sub(filled, text)
 

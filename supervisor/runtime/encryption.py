@@ -4,7 +4,7 @@
 
 The keys are those of SUPERVISOR_PAYLOAD_KEYS: the first one encrypts, and all of them decrypt. A service takes them
 from its settings. Any other program reads the variable at its first use of a queue. Without keys, texts are stored as
-they are, and texts that are not encrypted can always be read.
+they are, and texts that are not encrypted can always be read. A variable or a file that is there but empty is an error.
 
 The format is Fernet of the package `cryptography`. Long texts are compressed first: the database cannot compress them
 afterwards.
@@ -12,7 +12,7 @@ afterwards.
 Always true: no error quotes a key or a text. `key_id` is a part of a digest of the key, and says nothing about it.
 
 Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/signature.py); results (worker/run.py,
-db/queries/results.py); steps (db/queries/steps.py).
+db/queries/results.py); steps (db/queries/steps.py); a change of the key (db/queries/keys.py).
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ import hashlib
 import os
 import re
 import zlib
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from supervisor.errors import CannotDecrypt, SettingsInvalid
 from supervisor.runtime.package import extra_command
+from supervisor.runtime.secrets import file_text
 
 if TYPE_CHECKING:
     from cryptography.fernet import Fernet
@@ -55,7 +55,7 @@ class Keyring:
         except ImportError:
             raise ValueError(f"needs the package cryptography: run {extra_command('encryption')}") from None
         self._keys: dict[str, Fernet] = {}
-        given = [key.strip() for key in text.split(",") if key.strip()]
+        given = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
         for number, key in enumerate(given, 1):
             try:
                 made = Fernet(key)
@@ -64,11 +64,15 @@ class Keyring:
                     f"key {number} of {len(given)} is not 32 bytes in URL-safe base64: make one with "
                     "`openssl rand -base64 32 | tr +/ -_`"
                 ) from None
-            self._keys[hashlib.sha256(b"pg-supervisor " + key.encode()).hexdigest()[:8]] = made
-        if not self._keys:
+            # The id is made from the key's text, and another program may have the key with or without its padding.
+            self._keys |= {_id_of(spelt): made for spelt in (key, key.rstrip("="), key.rstrip("=") + "=")}
+        if not given:
             raise ValueError("has no key")
-        self.ids = tuple(self._keys)
+        self.ids = tuple(dict.fromkeys(map(_id_of, given)))
         """The ids of the keys. The first one encrypts."""
+
+    def __contains__(self, key_id: object) -> bool:
+        return key_id in self._keys
 
     def seal(self, text: str) -> str:
         """Encrypt *text* with the first key."""
@@ -89,6 +93,21 @@ class Keyring:
         except InvalidToken:
             raise CannotDecrypt(key_id, self.ids, damaged=True) from None
         return (zlib.decompress(data) if data.startswith(_COMPRESSED) else data).decode()
+
+    def renewed(self, text: str) -> str:
+        """*text* with each value in it that another of these keys has encrypted under the first key.
+
+        Raises:
+            CannotDecrypt: Such a value is damaged.
+        """
+        return _SEALED.sub(
+            lambda one: self.seal(self.open_(one[1], one[2])) if one[1] != self.ids[0] and one[1] in self else one[0],
+            text,
+        )
+
+
+def _id_of(key: str) -> str:
+    return hashlib.sha256(b"pg-supervisor " + key.encode()).hexdigest()[:8]
 
 
 _keyring: Keyring | None = None
@@ -113,9 +132,17 @@ def keyring() -> Keyring | None:
 
 
 def _of_environment() -> str | None:
-    if path := os.environ.get(f"{VARIABLE}_FILE"):
-        return Path(path).read_text(encoding="utf-8")
-    return os.environ.get(VARIABLE)
+    """The keys that a service would find in this environment. What it would refuse raises ValueError or OSError."""
+    found = {name.upper(): value for name, value in os.environ.items()}
+    keys, path = found.get(VARIABLE), found.get(f"{VARIABLE}_FILE")
+    if keys and path:
+        raise ValueError(f"{VARIABLE}_FILE is set too: keep one")
+    if path:
+        keys = file_text(path)
+    if keys is not None and not keys.strip():
+        what = f"the file {path} is empty" if path else "is set but empty"
+        raise ValueError(f"{what}: give the keys, or unset the variable to store data without encryption")
+    return keys
 
 
 def seal(text: str) -> str:

@@ -220,6 +220,14 @@ def _parse_pairs(text: str) -> CheckedAddress:
 _known: set[str] = set()
 
 
+def file_text(path: str) -> str:
+    """The text of a file with a secret. Raises OSError or UnicodeDecodeError."""
+    with open(path, "rb") as file:
+        content = file.read()
+    # Shells on Windows write UTF-16 when they redirect text to a file.
+    return content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8")
+
+
 def remember(address: CheckedAddress) -> None:
     """Let `mask` hide the secrets of this address from now on, even where they stand outside of an address."""
     for secret in address.secrets:

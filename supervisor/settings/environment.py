@@ -11,7 +11,6 @@ import difflib
 import os
 import re
 from collections.abc import Collection, Iterator, Mapping
-from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -90,9 +89,7 @@ def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:
 
 def read_secret(field: str, path: str) -> str:
     """Read the secret of a field from the file *path*. Raises OSError or UnicodeDecodeError."""
-    content = Path(path).read_bytes()
-    # Shells on Windows write UTF-16 when they redirect text to a file.
-    return meant(field, content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8"))
+    return meant(field, secrets.file_text(path))
 
 
 def read_secret_files(given: dict[str, Any], files: dict[str, str]) -> Iterator[str]:

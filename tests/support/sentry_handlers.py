@@ -6,12 +6,20 @@ import os
 from typing import Any
 
 import sentry_sdk
-from sentry_sdk.envelope import Envelope
+from sentry_sdk.envelope import Envelope, Item
 from sentry_sdk.transport import Transport
 
-from supervisor import Batch, Cancel, Job, Retry, Snooze, handler
+from supervisor import Batch, Cancel, Job, Retry, Snooze, enqueue, handler
 from supervisor.sentry import SupervisorIntegration
 from tests.support.sizes import FULL
+
+
+def _spans(item: Item) -> list[dict[str, Any]]:
+    """The spans of an item as version 3 of the SDK sends them, also those that version 2 sends as transactions."""
+    sent: Any = item.payload.json
+    if item.type == "transaction":
+        return [{"name": sent["transaction"], **sent["contexts"]["trace"]}]
+    return sent["items"] if item.type == "span" else []
 
 
 class ToFile(Transport):
@@ -23,6 +31,8 @@ class ToFile(Transport):
 
     def capture_envelope(self, envelope: Envelope) -> None:
         self._kept += [item.payload.json for item in envelope.items if item.type == "event"]
+        with open(os.environ["SENTRY_EVENTS"] + ".spans", "a", encoding="utf-8") as file:
+            file.writelines(json.dumps(span) + "\n" for item in envelope.items for span in _spans(item))
 
     def flush(self, timeout: float, callback: Any = None) -> None:
         with open(os.environ["SENTRY_EVENTS"], "a", encoding="utf-8") as file:
@@ -33,6 +43,8 @@ class ToFile(Transport):
 sentry_sdk.init(
     dsn="https://key@localhost/1",
     transport=ToFile,
+    traces_sample_rate=1,
+    attach_stacktrace=True,
     integrations=[SupervisorIntegration()],
     auto_enabling_integrations=FULL,  # they import every installed library that Sentry knows
 )
@@ -61,6 +73,22 @@ async def together(items: Batch[dict[str, str]]) -> list[Exception | None]:
     if "all" in [item["how"] for item in items]:
         raise KeyError("all")
     return [LookupError(item["how"]) if item["how"] == "one" else None for item in items]
+
+
+@handler("y.secret", max_attempts=1)
+def with_secret(card: str, times: int = 1) -> None:
+    try:
+        raise KeyError("first")
+    except KeyError as error:
+        sentry_sdk.capture_message("with a stack")
+        raise ValueError("second") from error
+
+
+@handler("y.producer")
+async def producer(job: Job) -> None:
+    async with job.transaction() as conn:
+        await enqueue(conn, "y.async", {"how": "error"})
+        await enqueue(conn, "y.plain", {"how": "snooze"})
 
 
 @handler("y.late", timeout=0.1, backoff=lambda attempt: 600)

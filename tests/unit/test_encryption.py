@@ -69,6 +69,47 @@ def test_payloads_that_only_look_like_it_are_the_users() -> None:
         assert encryption.open_(text) == text
 
 
+@pytest.mark.parametrize(
+    ("variable", "in_file", "why"),
+    [("", None, "set but empty"), (None, "", "is empty"), (None, " \n", "is empty"), (OLD, NEW, "keep one")],
+)
+def test_a_producer_refuses_the_keys_that_a_service_refuses(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, variable: str | None, in_file: str | None, why: str
+) -> None:
+    if variable is not None:
+        monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", variable)
+    if in_file is not None:
+        (tmp_path / "keys").write_text(in_file)
+        monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS_FILE", str(tmp_path / "keys"))
+    for _ in range(2):  # not only at the first use
+        with pytest.raises(SettingsInvalid, match=why):
+            NewJob("k", {"card": "4711"}).sealed()
+    with pytest.raises(SettingsInvalid):
+        Settings.load()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", None])
+def test_a_producer_finds_the_keys_that_a_service_finds(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, encoding: str | None
+) -> None:
+    if encoding is None:
+        monkeypatch.setenv("supervisor_payload_keys", OLD)
+    else:
+        (tmp_path / "keys").write_text(f"{OLD}\r\n", encoding=encoding)
+        monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS_FILE", str(tmp_path / "keys"))
+    sealed = encryption.seal("1")
+    assert encryption.key_of(json.loads(sealed)) == encryption.Keyring(OLD).ids[0]
+    encryption.use(None)
+    Settings.load()
+    assert encryption.open_(sealed) == "1"
+
+
+def test_a_key_decrypts_with_or_without_its_padding() -> None:
+    for writer, reader in ((OLD, OLD.rstrip("=")), (OLD.rstrip("="), OLD)):
+        encryption.use(reader)
+        assert encryption.open_(encryption.Keyring(writer).seal("1")) == "1"
+
+
 def test_keys_come_from_the_environment_or_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     assert encryption.seal("1") == "1"
     monkeypatch.setattr(encryption, "_is_read", False)

@@ -3,7 +3,7 @@
 Rows and indexes hold the values that are defined here, so changing one needs a migration.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor.model.backoff import JITTER
 from supervisor.model.steps import PARENT_HEADER
@@ -42,7 +42,33 @@ CANCELLED_GATE: Final = 8
 DEAD_GATE: Final = 9
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
+
+class Store(NamedTuple):
+    """A column whose values may be encrypted."""
+
+    table: str
+    column: str
+    type: str
+
+
+ENCRYPTED: Final = {
+    "jobs": Store("job", "payload", "jsonb"),
+    "dead jobs": Store("dead_letter", "payload", "jsonb"),
+    "finished jobs": Store("history", "payload", "jsonb"),
+    "steps": Store("step", "value", "json"),
+    "steps of finished jobs": Store("history", "steps", "json"),
+    "results": Store("result", "value", "jsonb"),
+    "signals": Store("signal", "value", "json"),
+    "schedules": Store("schedule", "payload", "jsonb"),
+    "logs": Store("run_log", "lines", "text"),
+}
+"""Every place that may hold encrypted values, by its name for people. `supervisor keys` reads and rewrites these."""
+
 PLACEHOLDERS: Final = {
+    "encrypted_start": """'[{]"key_id": "([0-9a-f]{8})", "encrypted": "gAAAAA'""",
+    "encrypted_values": " union all ".join(
+        f"select '{name}', {one.column}::text from {{schema}}.{one.table}" for name, one in ENCRYPTED.items()
+    ),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
     "suspects": str(SUSPECTS),

@@ -310,6 +310,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "cancel_job": _OPERATOR,
     "cancels_of": _WORKER,
     "matching": ("operator", "reader"),
+    "key_usage": ("operator", "reader"),
     "cancel_jobs": _OPERATOR,
     "retry_jobs": _OPERATOR,
     "reschedule_job": _OPERATOR,

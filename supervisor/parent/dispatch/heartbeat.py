@@ -25,6 +25,7 @@ from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.slots import WorkerSlots
 from supervisor.runtime.clock import DbClock
+from supervisor.runtime.encryption import keyring
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
@@ -119,6 +120,7 @@ class Heartbeat:
                         "listening": self._health.listening,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
+                        "keys": ring.ids if (ring := keyring()) else (),
                     }
                 ),
                 ttl_s=settings.heard_for_s,

@@ -1,0 +1,132 @@
+"""`supervisor keys list` and `reencrypt`: what a change of the key of encryption needs (docs/encryption.md).
+
+Always true: `reencrypt` succeeds only if a count after its last change finds no other key than the first.
+
+Elsewhere: the statements (db/queries/keys.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from supervisor.cli.error_report import CommandFailed
+from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.errors import SettingsInvalid
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.keys import Usage
+    from supervisor.runtime.encryption import Keyring
+
+_MOST_WALKS: Final = 5
+"""Jobs move between tables during a walk, so one is not always enough."""
+
+
+def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+    """Count what each key has encrypted, in all stores. A key is needed while it has any rows."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.db.queries import keys as keys_sql
+    from supervisor.runtime.encryption import keyring
+
+    settings = load(database_url=database_url, schema=schema)
+    ring = keyring()
+    with connection(settings) as conn:
+        stores = {key: dict[str, int]() for key in (ring.ids if ring else ())}
+        used = _by_key(keys_sql.usage(conn, settings.schema_))
+        services = keys_sql.of_services(conn, settings.schema_)
+    plain = used.pop(None, {})
+    stores |= {key: found for key, found in used.items() if key is not None}
+    if as_json:
+        output.print_json(
+            {
+                "keys": [
+                    {"id": key, "here": _use_of(key, ring), "rows": sum(found.values()), "stores": found}
+                    for key, found in stores.items()
+                ],
+                "not_encrypted": plain,
+                "services": [{"name": name, "keys": keys} for name, keys in services],
+            }
+        )
+        return
+    table = output.table("", ("key", "in this shell", "rows", "where"), right=("rows",), fold=("where",))
+    for key, found in stores.items():
+        table.add_row(key, _use_of(key, ring), output.count(sum(found.values())), _words(found) or "-")
+    table.add_row("none", "-", output.count(sum(plain.values())), _words(plain) or "-")
+    out = output.console()
+    out.print(table)
+    for name, keys in services:
+        has = "does not report its keys" if keys is None else f"has {', '.join(keys) or 'no key'}"
+        out.print(output.cell(f"service {name} {has}"))
+
+
+def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+    """Encrypt everything that another key has encrypted with the first key. Services may go on meanwhile."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.db.queries import keys as keys_sql
+    from supervisor.runtime.encryption import VARIABLE, keyring
+
+    settings = load(database_url=database_url, schema=schema)
+    ring = keyring()
+    if ring is None:
+        raise SettingsInvalid([f"{VARIABLE} is not set: set it to the new key, a comma, and the old one"])
+    first = ring.ids[0]
+    changed = Counter[str]()
+    with connection(settings) as conn:
+        _check_services(keys_sql.of_services(conn, settings.schema_), first)
+        for walk in range(_MOST_WALKS + 1):
+            left = [one for one in keys_sql.usage(conn, settings.schema_) if one.key_id not in (None, first)]
+            readable = [one for one in left if one.key_id in ring]
+            if not readable or walk == _MOST_WALKS:
+                break
+            old = {str(one.key_id) for one in readable}
+            for store in sorted({one.store for one in readable}):
+                changed[store] += keys_sql.encrypt_anew(conn, settings.schema_, store, ring, old)
+    done = f"{output.count(changed.total())} rows were encrypted anew with key {first}"
+    if left:
+        raise CommandFailed(f"{done}, but other keys are still needed. {_why_left(left, ring)}")
+    if as_json:
+        output.print_json({"key": first, "rows": changed.total(), "stores": dict(changed)})
+    else:
+        output.console().print(f"{done}; no stored value needs another key", style="green")
+
+
+def _check_services(services: Iterable[tuple[str, list[str] | None]], first: str) -> None:
+    """Refuse while a service could not read the new values, or would write more old ones."""
+    others = [
+        f"{name} ({keys[0] if keys else 'no key'})"
+        for name, keys in services
+        if keys is not None and keys[:1] != [first]
+    ]
+    if others:
+        raise CommandFailed(
+            f"the first key here is {first}, but these services do not encrypt with it: {', '.join(others)}. "
+            "Nothing was changed: restart them with the keys of this shell, and repeat this"
+        )
+
+
+def _why_left(left: Iterable[Usage], ring: Keyring) -> str:
+    moved = "these are locked or damaged, or a program still encrypts with this key: restart it, and repeat this"
+    missing = "this shell lacks the key: add it to SUPERVISOR_PAYLOAD_KEYS, and repeat this"
+    return " ".join(
+        f"Key {key} ({_words(found)}): {moved if key in ring else missing}." for key, found in _by_key(left).items()
+    )
+
+
+def _by_key(usage: Iterable[Usage]) -> dict[str | None, dict[str, int]]:
+    found: dict[str | None, dict[str, int]] = {}
+    for one in usage:
+        found.setdefault(one.key_id, {})[one.store] = one.rows
+    return found
+
+
+def _use_of(key: str, ring: Keyring | None) -> str:
+    if ring is None or key not in ring:
+        return "missing"
+    return "encrypts" if key == ring.ids[0] else "decrypts"
+
+
+def _words(stores: Mapping[str, int]) -> str:
+    return ", ".join(f"{store}: {rows:,}" for store, rows in stores.items())

@@ -1,0 +1,96 @@
+"""Counts the stored values by their key, and encrypts them anew with another one.
+
+    a range of pages --> the rows that need an old key --> a batch: read, encrypt here, replace if unchanged
+
+Always true: no key and no decrypted text reaches the database. Each batch is one statement that waits for no row, so
+services go on meanwhile, and an interruption leaves each value readable. A walk may miss a row that moves or is locked:
+only `usage` tells what is left.
+
+Elsewhere: the stores (db/schema/constants.py); the format (runtime/encryption.py); the commands (cli/keys.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import groupby
+from string import Template
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from supervisor.db.fetch import rows_sync
+from supervisor.db.schema.constants import ENCRYPTED
+from supervisor.db.statements import statement
+from supervisor.errors import CannotDecrypt
+
+if TYPE_CHECKING:
+    from psycopg import Connection
+
+    from supervisor.db.fetch import FetchedRow
+    from supervisor.runtime.encryption import Keyring
+
+_PAGES: Final = 128
+_BATCH_ROWS: Final = 200
+_BATCH_BYTES: Final = 8 * 2**20
+
+
+class Usage(NamedTuple):
+    """How many rows of a store need a key. `key_id` is None for values that are not encrypted."""
+
+    key_id: str | None
+    store: str
+    rows: int
+
+
+def usage(conn: Connection, schema: str) -> list[Usage]:
+    """Count all stores at one instant. This reads every value, so it has no time limit."""
+    with conn.transaction():
+        rows_sync(conn, schema, "no_time_limit")
+        return [Usage(*row) for row in rows_sync(conn, schema, "key_usage")]
+
+
+def of_services(conn: Connection, schema: str) -> list[tuple[str, list[str] | None]]:
+    """The name of each running service, and the ids of its keys. None: its release does not report them."""
+    return [(name, keys) for name, keys in rows_sync(conn, schema, "keys_of_services")]
+
+
+def encrypt_anew(conn: Connection, schema: str, store: str, ring: Keyring, old: Collection[str]) -> int:
+    """Walk once through *store*, and give the values of the keys *old* the first key. Return how many rows changed."""
+
+    def send(name: str, **parameters: object) -> list[FetchedRow]:
+        text = Template(statement(name, schema).decode()).substitute(ENCRYPTED[store]._asdict()).encode()
+        return conn.execute(text, parameters or None, prepare=False).fetchall()
+
+    [(pages,)] = send("store_pages")
+    changed = 0
+    for page in range(0, pages, _PAGES):
+        found = send("rows_with_keys", low=f"({page},0)", high=f"({page + _PAGES},0)", keys=list(old))
+        for relation, places in _batches(found):
+            values = list(_renewed(send("values_at", relation=relation, places=places), ring))
+            if values:
+                at, olds, news = map(list, zip(*values, strict=True))
+                changed += len(send("replace_values", relation=relation, places=at, olds=olds, news=news))
+    return changed
+
+
+def _batches(found: list[FetchedRow]) -> Iterator[tuple[int, list[str]]]:
+    """The locations of *found* in groups of one table or partition that fit into memory."""
+    for relation, rows in groupby(found, lambda row: row[0]):
+        places: list[str] = []
+        total = 0
+        for _, place, size in rows:
+            if places and (len(places) == _BATCH_ROWS or total + size > _BATCH_BYTES):
+                yield relation, places
+                places, total = [], 0
+            places.append(place)
+            total += size
+        yield relation, places
+
+
+def _renewed(values: list[FetchedRow], ring: Keyring) -> Iterator[tuple[str, str, str]]:
+    """The place, the old text and the new text of each value that changes."""
+    for place, old in values:
+        try:
+            new = ring.renewed(old)
+        except CannotDecrypt:
+            continue  # it stays as it is, and the next count shows it
+        if new != old:
+            yield place, old, new
