@@ -43,7 +43,7 @@ DEAD_GATE: Final = 9
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
 
-class Store(NamedTuple):
+class EncryptedColumn(NamedTuple):
     """A column whose values may be encrypted."""
 
     table: str
@@ -52,15 +52,15 @@ class Store(NamedTuple):
 
 
 ENCRYPTED: Final = {
-    "jobs": Store("job", "payload", "jsonb"),
-    "dead jobs": Store("dead_letter", "payload", "jsonb"),
-    "finished jobs": Store("history", "payload", "jsonb"),
-    "steps": Store("step", "value", "json"),
-    "steps of finished jobs": Store("history", "steps", "json"),
-    "results": Store("result", "value", "jsonb"),
-    "signals": Store("signal", "value", "json"),
-    "schedules": Store("schedule", "payload", "jsonb"),
-    "logs": Store("run_log", "lines", "text"),
+    "jobs": EncryptedColumn("job", "payload", "jsonb"),
+    "dead jobs": EncryptedColumn("dead_letter", "payload", "jsonb"),
+    "finished jobs": EncryptedColumn("history", "payload", "jsonb"),
+    "steps": EncryptedColumn("step", "value", "json"),
+    "steps of finished jobs": EncryptedColumn("history", "steps", "json"),
+    "results": EncryptedColumn("result", "value", "jsonb"),
+    "signals": EncryptedColumn("signal", "value", "json"),
+    "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
+    "logs": EncryptedColumn("run_log", "lines", "text"),
 }
 """Every place that may hold encrypted values, by its name for people. `supervisor keys` reads and rewrites these."""
 
