@@ -16,6 +16,7 @@ payload, because errors end up in logs, in the database and on screens.
       InvalidStep                       a step cannot be run as it is written, or its stored value does not fit
       SignalTimeout, JobsFailed         what a job has waited for did not come, or has failed
       IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
+      NotExactlyOnce                    a write was refused, because it would not commit with the end of its job
       JobUnknown, ResultGone, JobFailed,
       JobCancelled, CannotWait          there is no result to wait for
       DatabaseUnavailable               the database does not answer
@@ -384,6 +385,25 @@ class LeaseLost(SupervisorError):
 
     def __str__(self) -> str:
         return f"this run no longer holds job {self.job_id}: its result is dropped, and the job may run elsewhere"
+
+
+class NotExactlyOnce(SupervisorError):
+    """A block of `job_atomic` or `job_session` was refused: its writes would not commit with the end of the job.
+
+    Attributes:
+        job_id: The job.
+        reason: What stands in the way.
+        remedy: What to change.
+    """
+
+    def __init__(self, job_id: int, reason: str, remedy: str) -> None:
+        super().__init__(job_id, reason, remedy)
+        self.job_id = job_id
+        self.reason = reason
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        return f"job {self.job_id}: {self.reason}. The block has written nothing. {self.remedy}"
 
 
 class DatabaseUnavailable(SupervisorError):

@@ -26,7 +26,7 @@ from supervisor.adapters import psycopg
 from supervisor.adapters.base import SyncAdapter
 from supervisor.adapters.operation import Statement
 from supervisor.adapters.transaction_state import in_transaction
-from supervisor.errors import InvalidJob
+from supervisor.errors import InvalidJob, NotExactlyOnce
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
@@ -55,15 +55,36 @@ def address(wrapper: Any) -> str:
 
 
 @contextmanager
-def own_transaction(alias: str) -> Iterator[Any]:
+def own_transaction(alias: str, job_id: int, read_committed: bool) -> Iterator[Any]:
     """Run a transaction of Django, and yield the psycopg connection that it is on. The end of the block commits.
 
+    Args:
+        job_id: The job that is to end in it.
+        read_committed: Lower the isolation level to READ COMMITTED.
+
     Raises:
+        NotExactlyOnce: The job could not end in this transaction.
         RuntimeError: The caller is in `atomic()` already, so that the end of this block would not commit.
     """
+    wrapper = connections[alias]
+    if not wrapper.in_atomic_block and not wrapper.get_autocommit():
+        raise NotExactlyOnce(
+            job_id,
+            f"autocommit is off for the database {alias!r}, so Django would not commit job_atomic",
+            "Turn AUTOCOMMIT on in the settings of the workers",
+        )
     with transaction.atomic(using=alias, durable=True):
-        conn = DjangoAdapter(connections[alias])
-        conn.fetch(Statement("select"))  # begins the transaction, so that further blocks are savepoints
+        conn = DjangoAdapter(wrapper)
+        if read_committed:
+            conn.fetch(Statement("set transaction isolation level read committed"))
+        # A statement begins the transaction, so that further blocks are savepoints.
+        [(level,)] = conn.fetch(Statement("select upper(current_setting('transaction_isolation'))"))
+        if level != "READ COMMITTED":
+            raise NotExactlyOnce(
+                job_id,
+                f"the database {alias!r} has the isolation level {level}, and a job can end only at READ COMMITTED",
+                "If the block is right at that level, use job_atomic(job, read_committed=True)",
+            )
         yield conn.driver
 
 

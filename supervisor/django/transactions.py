@@ -5,32 +5,68 @@
         with job_atomic(job):
             Order.objects.filter(pk=order_id).update(paid=True)      # committed if and only if the job is done
 
+Always true: in the block, a statement that writes on any other connection of the thread is refused before it is sent.
+
 Elsewhere: `job.transaction()`, the same on a connection of the worker (worker/transactions.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
+from supervisor.adapters.writes import writes
 from supervisor.django.database import queue_alias
+from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 
 
 @contextmanager
-def job_atomic(job: Job) -> Iterator[None]:
+def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     """A `transaction.atomic()` that also finishes *job*: what the ORM writes in it happens exactly once.
 
     It is on Django's connection to the database that has the queue. In an async handler, call a function that uses it
     through `sync_to_async`.
 
+    Args:
+        read_committed: Run at READ COMMITTED, although the connection has a stricter level.
+
     Raises:
         LeaseLost: at the end of the block, if this run no longer holds the job. Everything is rolled back.
+        NotExactlyOnce: The block writes to another database, or its transaction could not end the job.
         RuntimeError: The caller is in `atomic()` already.
     """
     if job.services is None:
         raise RuntimeError(f"job {job.id} runs outside a worker: there is no transaction to finish it in")
     alias = queue_alias()
-    with job.services.transaction(lambda: own_transaction(alias)):
+    with ExitStack() as stack:
+        if job.services.in_test:  # the job's transaction is a savepoint of the test's, and Django must know of it
+            stack.enter_context(transaction.atomic(using=alias))
+        stack.enter_context(job.services.transaction(partial(own_transaction, alias, job.id, read_committed)))
+        for other in connections.all():
+            if other.alias != alias:
+                stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
         yield
+        if connections[alias].needs_rollback:  # Django would roll back without an error, with the end of the job
+            raise NotExactlyOnce(
+                job.id,
+                "its transaction is marked for a rollback, by set_rollback(True) or by an error that was caught",
+                "Put such code into a transaction.atomic() of its own",
+            )
+
+
+def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
+    other = more[-1]["connection"]
+    if writes(text.as_string(other.connection) if hasattr(text, "as_string") else str(text)):
+        raise NotExactlyOnce(
+            job.id,
+            f"job_atomic would write to the database {other.alias!r}, which cannot commit together with the job in "
+            f"{alias!r}",
+            "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
+        )
+    return send(text, *more)

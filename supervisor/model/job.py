@@ -108,6 +108,11 @@ class RunServices(Protocol):
         """Whether the run is a rehearsal."""
         ...
 
+    @property
+    def in_test(self) -> bool:
+        """Whether a test or a rehearsal runs the handler, on its own connection, and no worker."""
+        ...
+
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
         """Return a new transaction that finishes the job. The handler uses `with` or `async with`.
 

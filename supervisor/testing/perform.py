@@ -38,6 +38,7 @@ class Services(WorkerRunServices):
     """The services behind the Job object of a handler in a test."""
 
     __slots__ = ()
+    in_test = True
 
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""
@@ -146,7 +147,7 @@ class Performance:
         hooks = self._offers.hooks
         hooks.call = call
         try:
-            await hooks.start(concerning(handler))
+            await hooks.start(concerning(handler), one_run=True)
             yield hooks
         finally:
             await hooks.stop(lambda: math.inf)

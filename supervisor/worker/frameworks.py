@@ -1,4 +1,4 @@
-"""Treats Django's database connections at each run as Django does at each request.
+"""Gives each run what Django and Flask give each request.
 
 Django keeps a connection for each thread. It closes or checks them between two requests, and a worker has none. So the
 worker does it:
@@ -9,15 +9,19 @@ worker does it:
     async def handlers       they share one thread. It gives connections back when the worker has run nothing for a
                              second, and closes broken ones before the first run after a database error
 
+Flask keeps `db.session` and `g` in an application context. One that is open when a worker starts would be shared by
+all its threads, so each run gets its own instead.
+
 Always true: without Django this costs one dictionary lookup. A connection inside a transaction is left alone.
 """
 
 import select
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from supervisor.model.hooks import Hook
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import LogThrottle, get_logger
 
@@ -26,6 +30,21 @@ IDLE_S: Final = 1.0
 
 log = get_logger("worker")
 _repeats = LogThrottle(60.0)
+
+
+def flask_middleware() -> tuple[Hook, ...]:
+    """A middleware that gives each run an application context, if the caller is in one; otherwise none."""
+    flask = sys.modules.get("flask")
+    if flask is None or not flask.has_app_context():
+        return ()
+    app, shared = flask.current_app._get_current_object(), vars(flask.g._get_current_object())
+
+    def in_own_context(_: object) -> Iterator[None]:
+        with app.app_context() as context:
+            vars(context.g).update(shared)  # what start hooks have put there is for all jobs
+            yield
+
+    return (Hook(in_own_context, given=1),)
 
 
 class AsyncConnections:

@@ -26,6 +26,7 @@ from supervisor.metrics import metrics
 from supervisor.model.hooks import Hook, Hooks, StartHook
 from supervisor.model.job import Job
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.frameworks import flask_middleware
 
 T = TypeVar("T")
 
@@ -90,6 +91,7 @@ class RunningHooks:
         *,
         on_begin: Callable[[StartHook[Any]], object] = lambda _: None,
         call: CallPlain | None = None,
+        one_run: bool = False,
     ) -> None:
         """Call the start hooks in their order, without those whose values are in `made`.
 
@@ -98,6 +100,7 @@ class RunningHooks:
         Args:
             on_begin: Called with each start hook before it.
             call: Calls plain start hooks; None: as all plain functions.
+            one_run: Only one run follows, so it may share the caller's application context.
 
         Raises:
             StartFailed: One of them has raised; the others were not called.
@@ -113,7 +116,8 @@ class RunningHooks:
                     raise StartFailed(hook, error) from error
             else:
                 self._ends.append((hook, lambda hook=hook: self._call(hook)))  # type: ignore[misc]
-        self.around, self.errors = tuple(hooks.around), tuple(hooks.errors)
+        self.around = (*(() if one_run else flask_middleware()), *hooks.around)
+        self.errors = tuple(hooks.errors)
 
     async def _begin(self, hook: StartHook[Any], call: CallPlain) -> Any:
         made = await call(lambda: hook.fn(**self.given(hook)))

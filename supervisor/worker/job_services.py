@@ -42,6 +42,7 @@ class WorkerRunServices:
     """The services behind the `Job` object of one run."""
 
     __slots__ = ("_offers", "_run", "root")
+    in_test = False
 
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run

@@ -1,15 +1,21 @@
 """What a session of SQLAlchemy writes in a handler commits with the end of the job, or not at all."""
 
+import subprocess
+import sys
+
 import psycopg
 import pytest
+from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Job, handler
+from supervisor.adapters.writes import writes
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
 from tests.support import session_handlers as kinds
 from tests.support.database import Database
+from tests.support.libraries import url
 
 NOTES = "select note from effects order by note"
 
@@ -62,3 +68,104 @@ def test_a_sessionmaker_gives_its_class_and_options(db: Database) -> None:
         use_own.enqueue(conn)
         use_own_async.enqueue(conn)
         assert [(ran.status, ran.error) for ran in drain(conn)] == [("done", None)] * 2
+
+
+def test_an_engine_stands_for_the_connection_of_a_test_and_leaves_no_setting(db: Database) -> None:
+    away = sessionmaker(create_engine("postgresql+psycopg://nobody@/away?host=/nowhere"))
+    here = sessionmaker(create_engine(url(db, "psycopg"), connect_args={"options": "-c timezone=Asia/Tokyo"}))
+    zones = []
+
+    @handler("session.zones")
+    def read_zone(job: Job, of_here: bool) -> None:
+        with job_session(job, here if of_here else away) as session:
+            zones.append(session.scalar(text("show timezone")))
+
+    with psycopg.connect(db.conninfo, options="-c timezone=Europe/Paris") as conn:
+        for of_here in (True, False):
+            read_zone.enqueue(conn, of_here=of_here)
+        assert [ran.error for ran in drain(conn)] == [None, None]
+    here.kw["bind"].dispose()
+    assert zones == ["Asia/Tokyo", "Europe/Paris"]
+
+
+def test_a_scoped_session_is_the_jobs_in_the_block_and_its_own_afterwards(db: Database, engine: Engine) -> None:
+    scoped = scoped_session(sessionmaker(engine))
+
+    @handler("session.scoped")
+    def write(job: Job, reads_first: bool) -> None:
+        if reads_first:
+            scoped.execute(text("select"))
+        with job_session(job, scoped):
+            scoped.add(kinds.Effect(**kinds.effect(job)))
+        assert scoped.get_bind() is scoped.bind is engine
+
+    with psycopg.connect(db.conninfo) as conn:
+        for reads_first in (False, True):
+            write.enqueue(conn, reads_first=reads_first)
+        done, refused = drain(conn)
+        scoped.remove()
+        assert done.error is None
+        assert "in a transaction of its own already" in refused.error
+        assert (len(conn.execute(NOTES).fetchall()), db.rows(NOTES)) == (1, [])
+
+
+PROGRAM = """
+import sys
+{before}
+import psycopg
+from supervisor import Job, handler
+from supervisor.sqlalchemy import job_session
+from supervisor.testing import drain
+
+@handler("plain")
+def plain(job: Job) -> None:
+    with job_session(job) as session:
+        print(type(session).__module__)
+{more}
+with psycopg.connect(sys.argv[1]) as conn:
+    plain.enqueue(conn)
+    assert [ran.error for ran in drain(conn) if ran.error] == []
+    conn.rollback()
+"""
+OF_SQLMODEL = """
+    later.enqueue(conn)
+
+class Business(sqlmodel.SQLModel, table=True):
+    id: int = sqlmodel.Field(primary_key=True)
+
+@handler("later")
+async def later(job: Job) -> None:
+    async with job_session(job) as session:
+        session.add(Business(id=7))
+        print((await session.exec(sqlmodel.select(Business))).one().id)
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "more", "printed"),
+    [
+        ("sys.modules['greenlet'] = None", "", ["sqlalchemy.orm.session"]),
+        ("import sqlmodel", OF_SQLMODEL, ["sqlmodel.orm.session", "7"]),
+    ],
+    ids=["without greenlet", "sqlmodel"],
+)
+def test_a_program_gets_the_session_of_its_libraries(shop: Database, before, more, printed) -> None:
+    words = [sys.executable, "-c", PROGRAM.format(before=before, more=more), shop.conninfo]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60)
+    assert (done.stderr, done.stdout.split()) == ("", printed)
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("SELECT \"update\", '; delete' FROM t /* into */ FOR NO KEY UPDATE;", False),
+        ("(select 1) union (select 2)", False),
+        ("-- why\nSAVEPOINT s", False),
+        ("with gone as (delete from t returning id) select * from gone", True),
+        ("select 1; truncate t", True),
+        ("select * into copy from t", True),
+        ("/* select */ call pay()", True),
+    ],
+)
+def test_which_statements_write(statement: str, expected: bool) -> None:
+    assert writes(statement) is expected

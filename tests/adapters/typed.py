@@ -59,6 +59,8 @@ def in_a_handler(job: Job, sessions: sessionmaker[Own]) -> None:
         assert_type(session, Session)
     with job_session(job, sessions) as own:
         assert_type(own, Own)
+    with job_session(job, Own) as of_class:
+        assert_type(of_class, Own)
 
 
 async def in_an_async_handler(job: Job, sessions: async_sessionmaker[AsyncSession]) -> None:

@@ -7,9 +7,12 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy
+from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -136,3 +139,18 @@ def test_the_command_prints_it_without_a_database() -> None:
         done = run([*words, *wrong], env=env, text=True)
         assert (done.returncode, done.stdout) == (2, "")
         assert reason in done.stderr
+
+
+def test_the_filter_of_the_manual_keeps_autogenerate_from_dropping_the_queue(db: Database) -> None:
+    page = (Path(__file__).parents[2] / "docs/upgrades.md").read_text()
+    [code] = re.findall(r"^```python\n(def include_name.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    dropped = []
+
+    def configure(connection: sqlalchemy.Connection, target_metadata: sqlalchemy.MetaData, **options: object) -> None:
+        changes = compare_metadata(MigrationContext.configure(connection, opts=options), target_metadata)
+        dropped.extend(change[1].fullname for change in changes if change[0] == "remove_table")
+
+    with sqlalchemy.create_engine(url(db, "psycopg"), poolclass=sqlalchemy.NullPool).connect() as conn:
+        context = SimpleNamespace(configure=configure)
+        exec(code, {"context": context, "connection": conn, "target_metadata": sqlalchemy.MetaData()})
+    assert dropped == ["effects"]

@@ -66,7 +66,7 @@ def test_an_example_passes_its_tests(
     assert "skipped" not in done.stdout, done.stdout
 
 
-PAGES: Final = sorted((ROOT / "docs").glob("from-*.md"))
+PAGES: Final = [*sorted((ROOT / "docs").glob("from-*.md")), ROOT / "docs/flask.md"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

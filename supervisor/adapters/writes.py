@@ -1,0 +1,28 @@
+"""Tells from the text of a statement whether it writes, for any database.
+
+Always true: a statement that is not known to only read counts as a write. What a function does when a query calls it
+cannot be seen.
+"""
+
+import re
+from typing import Final
+
+_QUOTED: Final = re.compile(r"""--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"|`[^`]*`""", re.DOTALL)
+_WORD: Final = re.compile(r"\w+")
+_LOCKS: Final = re.compile(r"\bfor\s+(no\s+key\s+)?update\b")
+_CHANGES: Final = re.compile(r"\b(into|update|delete)\b")
+_QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "declare"})
+_HARMLESS: Final = frozenset(
+    {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
+)
+
+
+def writes(text: str) -> bool:
+    """Whether one of the statements in *text* may change data."""
+    for statement in _QUOTED.sub(" ", text).lower().split(";"):
+        first = _WORD.search(statement)
+        if first is None or first[0] in _HARMLESS:
+            continue
+        if first[0] not in _QUERIES or _CHANGES.search(_LOCKS.sub("", statement)):
+            return True
+    return False

@@ -1,0 +1,187 @@
+"""Puts a session on the connection of its job, whichever engine it chooses.
+
+    session.get_bind() --> an engine on the job's database --> the job's connection, with that engine's options
+                       --> none                            --> the job's connection
+                       --> an engine on another database   --> that engine, for reading only
+
+An address does not tell the database: it may be that of a pooler. So each engine is asked once, on a connection of its
+own. In a test, the main engine of the application stands for the test's database, wherever it points.
+
+Always true: a statement that writes on any other connection of the session is refused before it is sent.
+
+Elsewhere: the job's connection for SQLAlchemy (dialect.py); which statements write (adapters/writes.py).
+"""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.orm import Session
+
+from supervisor.adapters.writes import writes
+from supervisor.errors import NotExactlyOnce
+from supervisor.model.job import Job
+from supervisor.sqlalchemy.dialect import Loan
+
+_ASK: Final = """
+select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
+       replace(current_setting('search_path'), '"$user"', quote_ident(current_user)), current_setting('TimeZone')
+"""
+
+
+class _Place(NamedTuple):
+    """Which database a connection is on, and the settings that decide where a row goes and what it holds."""
+
+    database: str
+    search_path: str
+    timezone: str
+
+    @property
+    def settings(self) -> dict[str, str]:
+        return {"search_path": self.search_path, "timezone": self.timezone}
+
+
+_places: Final[WeakKeyDictionary[Any, _Place]] = WeakKeyDictionary()  # by dialect: copies of an engine share it
+
+
+class Binding(AbstractContextManager["Binding"]):
+    """The time that *session* spends on the psycopg connection *driver*. If it is async, use a greenlet."""
+
+    def __init__(self, job: Job, session: Any, driver: Any, *, read_committed: bool) -> None:
+        self._job = job
+        self._given = session
+        self._session: Session = getattr(session, "sync_session", session)
+        self._driver = driver
+        self._read_committed = read_committed
+        self._choose = self._session.get_bind
+        self._replaced: dict[Engine | Connection, Engine | Connection] = {}
+        self._main: Engine | Connection | None = None
+        self._wanted: _Place | None = None
+        self._undo = ExitStack()
+
+    def begin(self) -> None:
+        """Send the statements of the session to the job's connection. Raises NotExactlyOnce."""
+        session, is_async = self._session, self._given is not self._session
+        self._loan = self._undo.enter_context(closing(Loan(self._driver, is_async=is_async)))
+        with suppress(UnboundExecutionError):
+            self._main = self._choose()
+        main = self._get_bind()
+        if isinstance(main, Connection) and main in self._loan:  # programs pass `session.bind` on to other libraries
+            self._set(self._given, "bind", _as_async(main) if is_async else main)
+            self._set(session, "bind", main)
+        self._set(session, "join_transaction_mode", "create_savepoint")
+        self._set(session, "get_bind", self._get_bind)
+        self._listen(session, "after_begin", self._began)
+
+    def end(self) -> None:
+        """Give the connection its own settings again, after the session's last statement."""
+        if self._wanted is not None and self._wanted != self._here:
+            self._loan.set(self._here.settings)
+
+    def close(self) -> None:
+        """Let the session use its engines again."""
+        self._undo.close()
+
+    def __exit__(self, *ending: object) -> None:
+        self.close()
+
+    def _set(self, target: object, name: str, value: object) -> None:
+        self._undo.callback(setattr, target, name, getattr(target, name, None))
+        setattr(target, name, value)
+
+    def _listen(self, target: object, name: str, listener: Any) -> None:
+        if not event.contains(target, name, listener):
+            event.listen(target, name, listener)
+            self._undo.callback(event.remove, target, name, listener)
+
+    # ---- engines
+
+    def _get_bind(self, *args: Any, **kwargs: Any) -> Engine | Connection:
+        try:
+            bind: Engine | Connection = self._choose(*args, **kwargs)
+        except UnboundExecutionError:
+            if self._main is not None:  # the session has an engine, and refuses it for this statement
+                raise
+            return self._loan.own
+        if bind in self._loan:
+            return bind
+        if bind not in self._replaced:
+            self._replaced[bind] = self._replacement(bind)
+        return self._replaced[bind]
+
+    def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
+        place = self._place_of(bind.engine)
+        if place is None or bind.get_execution_options().get("postgresql_readonly"):
+            return bind
+        self._check_level(bind)
+        if self._wanted is None:
+            self._wanted = place
+            if place != self._here:
+                self._loan.set(place.settings)
+        elif place != self._wanted:
+            raise NotExactlyOnce(
+                self._job.id,
+                f"its session has engines with different settings, {self._wanted.settings} and {place.settings}, and "
+                "the job has one connection",
+                "Give the engines the same settings, and choose schemas by schema_translate_map",
+            )
+        return self._loan.like(bind)
+
+    def _check_level(self, bind: Engine | Connection) -> None:
+        level = bind.get_execution_options().get("isolation_level") or getattr(
+            bind.dialect, "_on_connect_isolation_level", None
+        )
+        level = str(level).upper().replace("_", " ")
+        if level in ("REPEATABLE READ", "SERIALIZABLE") and not self._read_committed:
+            raise NotExactlyOnce(
+                self._job.id,
+                f"the engine asks for the isolation level {level}, and a job can end only at READ COMMITTED",
+                "If the block is right at that level, use job_session(job, sessions, read_committed=True)",
+            )
+
+    @cached_property
+    def _here(self) -> _Place:
+        return _Place(*self._loan.own.exec_driver_sql(_ASK).one())
+
+    def _place_of(self, engine: Engine) -> _Place | None:
+        """The place of *engine*; None if it is on another database than the job."""
+        if self._job.services is not None and self._job.services.in_test:
+            is_main = self._main is not None and engine.dialect is self._main.dialect
+            is_named = engine.url.database == self._driver.info.dbname
+            if (is_main or is_named) if self._job.rehearsal else (is_main and not is_named):
+                return self._wanted or self._here  # a rehearsal may open no connection, and a test need not
+        if engine.dialect.name != "postgresql":
+            return None
+        known = _places.get(engine.dialect)
+        # The server may have been restarted. Listeners may choose another schema at each checkout.
+        if known is None or known.database != self._here.database or engine.pool.dispatch.checkout:
+            with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
+                cursor.execute(_ASK)
+                known = _places[engine.dialect] = _Place(*cursor.fetchall()[0])
+        return known if known.database == self._here.database else None
+
+    # ---- other connections
+
+    def _began(self, session: Session, transaction: object, connection: Connection) -> None:
+        if connection not in self._loan:
+            self._listen(connection, "before_cursor_execute", self._refuse_writes)
+
+    def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
+        if writes(text):
+            raise NotExactlyOnce(
+                self._job.id,
+                f"its session would write on a connection of its own, to the database "
+                f"{connection.engine.url.database!r}, which cannot commit together with the job",
+                "Keep these tables in the database of the queue, or write them outside of job_session, idempotently",
+            )
+
+
+def _as_async(connection: Connection) -> Any:
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+    return AsyncConnection(AsyncEngine(connection.engine), connection)

@@ -1,0 +1,47 @@
+"""What `job_atomic` writes commits with the end of its job, or the block is refused and leaves nothing."""
+
+from typing import Any, Final
+
+from django.db import transaction
+
+from supervisor.testing import drain
+from tests.support import atomic_handlers
+from tests.support.database import Database
+
+WRITTEN: Final = "select model from django_content_type where app_label in ('atomic', 'elsewhere') order by 1"
+REFUSED: Final = (
+    ({"then": "write elsewhere"}, "would write to the database 'models'"),
+    ({"then": "raw sql elsewhere"}, "would write to the database 'models'"),
+    ({"then": "set_rollback"}, "marked for a rollback"),
+    ({"then": "catch"}, "marked for a rollback"),
+    ({"then": "collide", "read_committed": False}, "isolation level REPEATABLE READ"),
+    ({"then": "collide", "autocommit": False}, "autocommit is off"),
+)
+
+
+def test_a_block_commits_with_its_job_or_is_refused(site: Any, db: Database, service: Any) -> None:
+    db.execute("grant all on django_content_type to public")
+    for then in ("nothing", "read elsewhere"):
+        atomic_handlers.write.enqueue(site, then=then)
+    causes = {atomic_handlers.write.enqueue(site, **payload).id: cause for payload, cause in REFUSED}
+    service(
+        processes=1,
+        handlers="supervisor.django.handlers,tests.support.atomic_handlers",
+        env={"DJANGO_SETTINGS_MODULE": "tests.support.project.strict"},
+    )
+    db.wait_for("select count(*) from supervisor.job", 0, 30)
+
+    errors = dict(db.rows("select id, last_error from supervisor.jobs where status = 'dead'"))
+    assert errors.keys() == causes.keys(), errors
+    for job, cause in causes.items():
+        assert errors[job].startswith("NotExactlyOnce")
+        assert cause in errors[job]
+    assert db.rows(WRITTEN) == [("nothing",), ("read elsewhere",)]
+
+
+def test_a_failed_block_leaves_the_transaction_of_a_test_usable(site: Any, db: Database) -> None:
+    with transaction.atomic():
+        for then in ("collide", "set_rollback", "nothing"):
+            atomic_handlers.write.enqueue(site, then=then)
+        assert [ran.status for ran in drain(site)] == ["dead", "dead", "done"]
+    assert db.rows(WRITTEN) == [("nothing",)]

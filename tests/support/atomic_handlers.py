@@ -1,0 +1,34 @@
+"""A kind that writes a row in `job_atomic`, and then does what its payload says."""
+
+from contextlib import suppress
+
+from django.contrib.contenttypes.models import ContentType
+from django.db import connection, connections, transaction
+
+from supervisor import Job, handler
+from supervisor.django import job_atomic
+
+
+def _catch() -> None:
+    with suppress(KeyError), transaction.atomic(savepoint=False):
+        raise KeyError
+
+
+THEN = {
+    "nothing": lambda: None,
+    "read elsewhere": lambda: ContentType.objects.using("models").count(),
+    "write elsewhere": lambda: ContentType.objects.using("models").create(app_label="elsewhere", model="row"),
+    "raw sql elsewhere": lambda: connections["models"].cursor().execute("delete from effects"),
+    "set_rollback": lambda: transaction.set_rollback(True),
+    "catch": _catch,
+    "collide": lambda: ContentType.objects.create(app_label="atomic", model="collide"),
+}
+
+
+@handler("atomic.write", max_attempts=1)
+def write(job: Job, then: str, read_committed: bool = True, autocommit: bool = True) -> None:
+    if not connection.in_atomic_block:
+        transaction.set_autocommit(autocommit)
+    with job_atomic(job, read_committed=read_committed):
+        ContentType.objects.create(app_label="atomic", model=then)
+        THEN[then]()
