@@ -31,6 +31,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar, Unpack, overload
 
 from supervisor import adapters
+from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
@@ -217,16 +218,23 @@ def add_schedule(
     named = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
     job = NewJob(named, content, **job_options(options))
+    if not isinstance(kind, str):  # the database knows only some of the defaults
+        job = job.filled({"arguments": kind.arguments})
     check_text("payload", job.payload_json, max_bytes=MAX_PAYLOAD_BYTES)
-    chosen = job.chosen("skip")
-    chosen.pop("on_conflict", None)
-    if job.headers_json != EMPTY:
-        chosen["headers"] = json.loads(job.headers_json)
-    stored = job.sealed().payload_json
-    return _send(
-        conn, schema, _first, "add_schedule",
-        name=name, kind=job.kind, cron=cron, payload=stored, tz=zone, missed=most, options=json.dumps(chosen),
-    )  # fmt: skip
+    where = queue_schema(schema)
+
+    def operation() -> Operation[bool]:
+        [keyed] = yield from enqueue_sql.readable_keys(where, [job])
+        chosen = keyed.chosen("skip")
+        if job.headers_json != EMPTY:
+            chosen["headers"] = json.loads(job.headers_json)
+        row = yield from schedules_sql.command(
+            where, "add_schedule", name=name, kind=job.kind, cron=cron, payload=job.sealed().payload_json, tz=zone,
+            missed=most, options=json.dumps(chosen),
+        )  # fmt: skip
+        return _first(row)
+
+    return adapters.of(conn, InvalidSchedule).run(operation())
 
 
 @overload

@@ -105,6 +105,8 @@ def enqueue(
             not wait for this job. The transaction can go on.
         UniqueConflict: with on_conflict="raise". Nothing was added and the transaction can go on.
         SchemaMissing: the database is not migrated; its error aborted the transaction.
+
+    If *kind* is a name, the database fills the braces in keys. If it cannot, its error aborts the transaction.
     """
     if isinstance(kind, Handler):
         job = kind.at(**options).from_payload({} if payload is None else payload)
@@ -235,6 +237,8 @@ def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[l
 
 
 def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[Enqueued]:
+    if not like.as_given:
+        [like] = yield from enqueue_sql.readable_keys(schema, [like])
     with sending([like]) as span:
         [carried] = span.carried([like])
         answer = yield from enqueue_sql.one(schema, carried, sealed_payload(payload), _asked(word))
@@ -251,6 +255,9 @@ def _bulk(
     """Send *jobs*, and *last*, which runs after all of them. The answers are in this order."""
     if not jobs and last is None:
         return []
+    jobs = yield from enqueue_sql.readable_keys(schema, jobs)
+    if last is not None:
+        [last] = yield from enqueue_sql.readable_keys(schema, [last])
     with sending(_all(variants(jobs), last), len(jobs) + (last is not None)) as span:
         jobs, last = _carried(span, all_sealed(jobs), None if last is None else last.sealed())
         bulk = _of_statements(adapter, jobs, last, word)

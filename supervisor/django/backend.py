@@ -42,7 +42,9 @@ from supervisor.django.interface import Task as AnyTask
 from supervisor.django.results import new_result, read, task_of
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import that_belong
+from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
+from supervisor.model.payload import encode
 
 _MOST: Final = 2**63
 
@@ -73,8 +75,11 @@ class Backend(BaseTaskBackend):
         if task_of(task.module_path) is None:
             raise InvalidTask(f"{task.module_path} is not a task, so workers would not find it: decorate the function")
         payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+        options = self._job(task)
         try:
-            job = enqueue(queue_connection(), task.module_path, payload, **self._job(task))
+            if keys := with_braces(options):
+                options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
+            job = enqueue(queue_connection(), task.module_path, payload, **options)
         except InvalidJob as error:
             raise InvalidTask(f"{task.module_path}: {error.field}: {error.reason}") from None
         if job.created and not _may_read(queue_alias(), queue_connection().settings_dict["USER"]):

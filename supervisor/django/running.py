@@ -24,6 +24,7 @@ from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultS
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
+from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
 
@@ -45,6 +46,7 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
     options = {name: value for name, value in options_of(task).items() if name in FOR_HANDLERS}
     run = _async_function(task) if iscoroutinefunction(task.func) else _function(task)
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
+    forward(run, arguments_of_call(task.func, task.takes_context))
     made: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(run)
     return made
 

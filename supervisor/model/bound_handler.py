@@ -27,6 +27,7 @@ from supervisor.model.job_options import (
     Enqueued,
     that_belong,
 )
+from supervisor.model.keys import filled, with_braces
 from supervisor.model.new_job import (
     EnqueueOptions,
     NewJob,
@@ -75,6 +76,7 @@ class BoundHandler(Generic[P]):
         self._owner = owner
         self._options = options
         self._like: NewJob | None = None
+        self._unfilled: Mapping[str, str] = {}
 
     def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
         """Return this handler with further *options*, which replace earlier ones.
@@ -98,9 +100,10 @@ class BoundHandler(Generic[P]):
         """
         signature = self._owner.signature
         payload = signature.encode(signature.given(args, kwargs))
-        if self._like is None:
-            self._like = self._job(EMPTY)  # the options are checked once
-        return _sender().one(conn, self._like, payload, self._options.get("on_conflict"), self._options.get("schema"))
+        like = self._like or self._checked()
+        if self._unfilled:
+            like = self._job(payload)
+        return _sender().one(conn, like, payload, self._options.get("on_conflict"), self._options.get("schema"))
 
     @overload
     def enqueue_many(self, conn: UserConn, payloads: Iterable[Mapping[str, object]], /) -> list[Enqueued]: ...
@@ -116,6 +119,8 @@ class BoundHandler(Generic[P]):
         listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
         texts = self._owner.signature.encode_many(listed) if listed else []
         jobs: Sequence[NewJob] = SimilarJobs(self._job(texts[0]), texts) if listed else []
+        if self._unfilled:
+            jobs = [self._job(text) for text in texts]
         return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
@@ -129,6 +134,11 @@ class BoundHandler(Generic[P]):
 
     def _job(self, payload: JsonText) -> NewJob:
         """Return the job with *payload*, which was checked before."""
+        job = (self._like or self._checked()).with_payload(payload)
+        return job.with_keys(filled(self._unfilled, payload, self._owner.arguments)) if self._unfilled else job
+
+    def _checked(self) -> NewJob:
+        """Check the options, and keep what all jobs have in common."""
         owner = self._owner
         # The timeout is left out: the worker uses the one that the handler has when the job runs.
         options: dict[str, Any] = {**owner.settled, "unique_key": owner.unique_key}
@@ -138,7 +148,11 @@ class BoundHandler(Generic[P]):
                 that_belong(owner.more, chosen if owner.unique_key is None else {"unique_key": "", **chosen})
             )
         options.update(chosen)
-        return NewJob(owner.kind, payload, **options)
+        like = NewJob(owner.kind, EMPTY, **options)
+        object.__setattr__(like, "as_given", True)
+        self._unfilled = with_braces(options)
+        self._like = like
+        return like
 
 
 def _arguments(payload: Mapping[str, object]) -> Mapping[str, object]:

@@ -33,7 +33,8 @@ from supervisor.model.job_options import (
     check_seconds,
     that_belong,
 )
-from supervisor.model.needs import Needs, name_parts
+from supervisor.model.keys import Arguments, arguments_of, filled, named_in, with_braces
+from supervisor.model.needs import Needs
 from supervisor.model.new_job import (
     MAX_PRIORITY,
     MAX_TIMEOUT_S,
@@ -77,6 +78,7 @@ class Handler(BoundHandler[P]):
         entries: Its cron entries.
         returns: How its return value is stored; None if it is not.
         more: The keys and limits that it declares, as they are stored.
+        arguments: The arguments that keys can name.
         batch: How many jobs one call gets at most; None if each call is for one job.
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
@@ -99,6 +101,7 @@ class Handler(BoundHandler[P]):
     unique_key: str | None
     more: Mapping[str, Any]
     signature: Signature
+    arguments: Arguments
     returns: Returns | None
     entries: tuple[CronEntry, ...]
     batch: int | None
@@ -165,16 +168,17 @@ class Handler(BoundHandler[P]):
         self.batch = batch
         self.rehearse = rehearse
         self.signature = signature_of(kind, fn, batch)
+        self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
+        self._keys = with_braces({"unique_key": unique_key, **self.more})
         try:
             self.needs = Needs(needs, self.signature.defaults)
-            if "fair_key" in self.more:
-                name_parts("fair_key", self.more["fair_key"], self.signature.defaults)
+            self._named = named_in(self._keys, self.arguments)
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
-        self.entries = self._entries(cron, json.dumps(own))
+        self.entries = self._entries(cron, own)
 
-    def _entries(self, cron: Sequence[Cron], options: str) -> tuple[CronEntry, ...]:
+    def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Return *cron* as it is stored. Names and payloads are checked against this handler."""
         if len(cron) > _MAX_ENTRIES:
             raise InvalidHandler(self.kind, f"cron: has {len(cron)} entries, the limit is {_MAX_ENTRIES}")
@@ -188,15 +192,18 @@ class Handler(BoundHandler[P]):
                     raise InvalidSchedule("name", f"two entries are called {one.name!r}")
                 payload = self.signature.encode(one.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
+                keys = filled(self._keys, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
                 raise InvalidHandler(
                     self.kind, f"cron entry {one.expression!r}: {error.field}: {error.reason}"
                 ) from None
+            unique_key = keys.pop("unique_key", self.unique_key)
             made[name] = CronEntry(
                 name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
-                self.queue, self.priority, self.max_attempts, self.max_crashes, self.unique_key, options,
+                self.queue, self.priority, self.max_attempts, self.max_crashes, unique_key,
+                json.dumps({**options, **keys}),
             )  # fmt: skip
         return tuple(made.values())
 
@@ -218,8 +225,9 @@ class Handler(BoundHandler[P]):
     @property
     def declared(self) -> dict[str, Any]:
         """The options for jobs that are added by the name of their kind, as enqueue_many takes them. Defaults are left
-        out."""
-        named = {name: value for name, value in self.settled.items() if value != USUAL[name]}
+        out. `arguments` has those that its keys name."""
+        named: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
+        named |= {"arguments": self._named} if self._named else {}
         return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
 
     @property

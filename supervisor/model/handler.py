@@ -135,8 +135,8 @@ def handler(
         backoff: The wait between attempts: a Backoff, or a function of the attempt (1, 2, ...) that returns seconds or
             a timedelta. None means the service's setting.
         aliases: Former kinds. Jobs that are stored under them run here too.
-        unique_key: A fixed key for all its jobs, so that at most one is queued or running. If the key depends on
-            arguments, use `.at(unique_key=...)`.
+        unique_key: At most one job with this key is queued or running. Like all keys, it may name arguments in
+            braces, as in "sync:{account}".
         unique_for, unique_states, ordering_key, on_dead, concurrency_key, concurrency_limit, rate_key, rate_limit,
             rate_period, rate_cost, start_within, fair_key, fair_weight: As for an enqueue (EnqueueOptions), but for all
             its jobs. A limit without its key applies to jobs that get the key by `.at(concurrency_key=...)`.

@@ -34,6 +34,7 @@ from supervisor.model.job_options import (
     check_more,
     check_seconds,
 )
+from supervisor.model.keys import KEYS, Arguments, filled, with_braces
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
 from supervisor.model.payload_bulk import Columns
 from supervisor.runtime import encryption
@@ -78,6 +79,8 @@ _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show 
 class JobOptions(TypedDict, total=False):
     """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
 
+    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}".
+
     Attributes:
         queue, unique_key: Texts.
         priority: -100..100; smaller runs sooner.
@@ -103,8 +106,7 @@ class JobOptions(TypedDict, total=False):
         rate_cost: How much of the rate_limit the job uses up, if that counts tokens, bytes or credits and not jobs.
             `job.spent` corrects it after the run.
         fair_key, fair_weight: Jobs with different keys take turns in their queue, however many jobs each key has. A key
-            with the weight 3 gets three turns while others get one. The key may have arguments in braces, as in
-            "tenant:{tenant_id}".
+            with the weight 3 gets three turns while others get one.
         after: Up to 1,000 jobs that must be done first: answers of enqueues, or ids.
         after_failed: What happens if one of them is dead or cancelled: "hold" (wait for its retry), "cancel" or "run".
     """
@@ -198,6 +200,8 @@ class NewJob:
     timeout_s: float | None = field(init=False, repr=False, compare=False)
     #: The options of MORE that were set, as enqueue_many takes them.
     more: Mapping[str, Any] = field(init=False, repr=False, compare=False)
+    #: Whether a handler has made it. Then it has all of its options, and its keys are filled.
+    as_given: bool = field(default=False, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         check_name("kind", self.kind)
@@ -264,6 +268,33 @@ class NewJob:
         object.__setattr__(made, "payload_json", payload)
         return made
 
+    @property
+    def keys(self) -> dict[str, str]:
+        """The keys that it has, by the names of their options."""
+        own = {"unique_key": self.unique_key, **self.more}
+        return {name: own[name] for name in KEYS if own.get(name) is not None}
+
+    def with_keys(self, keys: Mapping[str, str]) -> NewJob:
+        """Return this job with these *keys*, which are checked."""
+        made = copy(self)
+        for name, key in keys.items():
+            object.__setattr__(made, name, key)
+        object.__setattr__(made, "more", {**self.more, **{name: keys[name] for name in keys if name in MORE}})
+        return made
+
+    def filled(self, declared: Mapping[str, Any]) -> NewJob:
+        """Return this job with the arguments in its keys, also in those that it takes from its handler.
+
+        Args:
+            declared: What the handler of its kind declares, in the form that the database has.
+
+        Raises:
+            InvalidJob: A key cannot be filled.
+        """
+        keys = {} if self.as_given else with_braces({**declared, **self.keys})
+        arguments: Arguments = declared.get("arguments", {})
+        return self.with_keys(filled(keys, self.payload_json, arguments)) if keys else self
+
     def sealed(self) -> NewJob:
         """Return this job as it is stored: with an encrypted payload if this process has keys."""
         return self if encryption.keyring() is None else self.with_payload(sealed_payload(self.payload_json))
@@ -293,7 +324,10 @@ class NewJob:
             named.update(self.more)
         if self.unique_key is not None:
             named["unique_key"] = self.unique_key
+        if on_conflict != "skip":  # also without a key, because the handler may declare one
             named["on_conflict"] = on_conflict
+        if self.as_given:
+            named["as_given"] = True
         return named
 
 

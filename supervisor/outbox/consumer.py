@@ -21,12 +21,13 @@ import json
 import random
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import inbox as inbox_sql
+from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.metrics import metrics
 from supervisor.model.new_job import NewJob
@@ -34,10 +35,16 @@ from supervisor.outbox.driver import Delivery, Subscriber
 from supervisor.outbox.event import BrokerDown, TopicDown
 from supervisor.outbox.event_content import content
 from supervisor.outbox.retention import tidy
+from supervisor.runtime import encryption
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
+
+if TYPE_CHECKING:
+    from psycopg import AsyncConnection
+
+T = TypeVar("T")
 
 _RECEIVE_S: Final = 1.0
 _CHECK_S: Final = 1.0
@@ -182,9 +189,13 @@ class Consumer:
         """
         jobs: list[tuple[Delivery, str]] = []
         parked: list[inbox_sql.Parked] = []
+        declared = None
+        if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
+            schema, kinds = self._settings.schema_, [kind for _, kind in self._settings.consume]
+            declared = await self._persist(lambda conn: kinds_sql.declared_for(conn, schema, kinds), stop)
         for delivery in deliveries:
             try:
-                jobs.append((delivery, self._job(delivery)))
+                jobs.append((delivery, self._job(delivery, declared)))
             except InvalidJob as refused:
                 parked.append(_parked(delivery, f"{refused.field}: {refused.reason}"))
         try:
@@ -204,18 +215,27 @@ class Consumer:
     ) -> None:
         settings = self._settings
         events = [(delivery.event_id, job) for delivery, job in jobs]
+        fresh = await self._persist(
+            lambda conn: in_transaction(
+                conn,
+                lambda conn: inbox_sql.receive(
+                    conn, settings.schema_, consumer=settings.consumer, events=events, parked=parked
+                ),
+            ),
+            stop,
+        )
+        for outcome, count in (("received", fresh), ("duplicate", len(events) - fresh), ("parked", len(parked))):
+            self.counts[outcome] += count
+            metrics().consumed_events.labels(outcome).inc(count)
+        for one in parked:
+            self._repeats.tell(log.error, "event.parked", topic=one.topic, event_id=one.event_id, reason=one.reason)
+
+    async def _persist(self, send: Callable[[AsyncConnection], Awaitable[T]], stop: asyncio.Event) -> T:
+        """Call *send* until the database answers."""
         while True:
             try:
                 with self.lateness.round("store"):
-                    fresh = await self._link.call(
-                        lambda conn: in_transaction(
-                            conn,
-                            lambda conn: inbox_sql.receive(
-                                conn, settings.schema_, consumer=settings.consumer, events=events, parked=parked
-                            ),
-                        )
-                    )
-                break
+                    return await self._link.call(send)
             except DatabaseUnavailable as error:
                 reason = first_line(error)
             except DatabaseError as error:
@@ -227,14 +247,12 @@ class Consumer:
             if stop.is_set():
                 raise _Stopped
             await asyncio.sleep(random.uniform(0.2, 0.5))
-        for outcome, count in (("received", fresh), ("duplicate", len(events) - fresh), ("parked", len(parked))):
-            self.counts[outcome] += count
-            metrics().consumed_events.labels(outcome).inc(count)
-        for one in parked:
-            self._repeats.tell(log.error, "event.parked", topic=one.topic, event_id=one.event_id, reason=one.reason)
 
-    def _job(self, delivery: Delivery) -> str:
-        """The job for one event, as an element of a bulk. Raises InvalidJob if the event cannot become a job."""
+    def _job(self, delivery: Delivery, declared: Mapping[str, Any] | None = None) -> str:
+        """The job for one event, as an element of a bulk. Raises InvalidJob if the event cannot become a job.
+
+        With *declared*, the options of handlers by kind, its keys are filled here.
+        """
         kind = self.kind_of(delivery.topic)
         if kind is None:
             raise InvalidJob("topic", f"has no kind in SUPERVISOR_CONSUME: {delivery.topic!r}")
@@ -243,7 +261,8 @@ class Consumer:
         headers: dict[str, Any] = {**delivery.headers, "event": {"topic": delivery.topic, **attributes}}
         if delivery.key is not None:
             headers["event"]["key"] = delivery.key
-        return NewJob(kind, payload, headers=headers).sealed().element("skip")
+        job = NewJob(kind, payload, headers=headers)
+        return (job if declared is None else job.filled(declared.get(kind, {}))).sealed().element("skip")
 
     def kind_of(self, topic: str) -> str | None:
         """The kind for events of *topic*: that of its own entry, or else of the first pattern that matches."""

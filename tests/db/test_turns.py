@@ -84,7 +84,7 @@ def test_the_key_is_made_of_arguments(db: Database, worker: Holder) -> None:
         work.at(fair_key="x{name}{none}").enqueue(worker.conn, 7, name="{tenant_id}").id,
     ]
     keys = db.rows("select id, fair_key from supervisor.jobs order by id")
-    assert keys == [(ids[0], "tenant:7"), (ids[1], "tenant:8"), (ids[2], "x{tenant_id}")]
+    assert keys == [(ids[0], "tenant:7"), (ids[1], "tenant:8"), (ids[2], "x{tenant_id}{none}")]
 
     def takes(tenant_id: int) -> None: ...
 

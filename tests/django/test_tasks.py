@@ -18,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor.django import interface
 from supervisor.django.backend import Backend
+from supervisor.django.running import declare
 from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.support.database import Database
@@ -58,6 +59,15 @@ def test_settings_of_a_task_become_those_of_its_job(django_conn: Any, shop: Data
         (0, "default", False, None, None, {}, False, 3, None),
     ]
     assert add.using(unique_key="one").enqueue(2) == add.get_result(first.id), "the job that holds the key"
+
+
+def test_keys_name_the_arguments_of_the_function(django_conn: Any, shop: Database) -> None:
+    keyed = add.using(unique_key="sum:{a}+{b}")
+    for args, kwargs in [((1,), {}), ((1, 2), {}), ((), {"b": 2, "a": 1})]:
+        keyed.enqueue(*args, **kwargs)
+    assert shop.rows("select unique_key from supervisor.jobs order by id") == [("sum:1+0",), ("sum:1+2",)]
+    assert declare(keyed).declared["arguments"] == {"a": {"position": 0}, "b": {"position": 1, "default": 0}}
+    declare(add)
 
 
 def test_results(django_conn: Any, shop: Database) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import aio_pika
 import nats as nats_client
 import pytest
+from cryptography.fernet import Fernet
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.outbox.consumer import matches
@@ -64,6 +65,23 @@ async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, nam
     role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}")
     db.wait_for("select count(*)::int from supervisor.inbox where event_id = %s", 1, 40, [str(last.event_id)])
     db.wait_for("select count(*)::int from supervisor.job", 2, 10)
+
+
+async def test_events_fill_the_keys_of_their_jobs_before_they_are_encrypted(
+    db: Database, nats: Nats, name: str, role: Starter
+) -> None:
+    place = ground(nats, name)
+    await place.open()
+    declared = {"fair_key": "t:{tenant}", "arguments": {"tenant": {}}}
+    db.execute("insert into supervisor.handler values ('k', %s)", [json.dumps(declared)])
+    publish_many(db.connect(), [NewEvent(place.topic, payload) for payload in ({"tenant": 1}, {}, {"tenant": 2})])
+    role("relay", outbox_url=place.url)
+    key = Fernet.generate_key().decode()
+    role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}", payload_keys=key)
+    db.wait_for("select count(*)::int from supervisor.inbox", 3, 40)
+    jobs = db.rows("select fair_key, payload ? 'encrypted' from supervisor.job order by 1")
+    assert jobs == [("t:1", True), ("t:2", True)]
+    assert "{tenant} cannot be filled" in db.value("select reason from supervisor.inbox_parked")
 
 
 async def test_two_producers_may_both_count_their_events_from_one(

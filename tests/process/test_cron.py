@@ -16,6 +16,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from cryptography.fernet import Fernet
+
+from supervisor.runtime.encryption import Keyring
 from tests.support.database import Database
 from tests.support.faketime import FAKETIME, environment
 from tests.support.service import Service
@@ -296,6 +299,21 @@ def test_thousands_of_added_schedules_fire_once_each_and_one_that_fails_holds_up
     db.wait_for("select sum(fired)::int from supervisor.schedule", ADDED - 1, 30)
     jobs = db.rows("select count(distinct headers ->> 'schedule'), count(*) from supervisor.jobs")
     assert jobs == [(ADDED - 1, ADDED - 1)]
+
+
+def test_keys_that_a_handler_declares_later_are_filled_or_the_schedule_says_why_not(
+    db: Database, service: Start
+) -> None:
+    key = Fernet.generate_key().decode()
+    for name, payload in (("whole", '{"account": 7}'), ("lacking", "{}")):
+        db.rows("select supervisor.add_schedule(%s, 'x', '* * * * * *', %s)", [name, Keyring(key).seal(payload)])
+    declared = {"ordering_key": "o:{account}", "arguments": {"account": {}}}
+    db.execute("insert into supervisor.handler values ('x', %s)", [json.dumps(declared)])
+    service(**QUICK, env=entries(k=[]), payload_keys=key, queues="other")
+    wait_ticks(db, "whole", 1)
+    problem = wait_until(lambda: stored(db, "lacking", "problem"), 20, "the entry has a problem")
+    assert "{account} cannot be filled: the payload lacks this argument" in problem
+    assert db.rows("select distinct ordering_key from supervisor.jobs") == [("o:7",)]
 
 
 def test_the_first_schedule_is_heard_of_while_the_service_rests(db: Database, service: Start) -> None:

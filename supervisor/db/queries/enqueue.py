@@ -28,6 +28,7 @@ from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
 from supervisor.model.new_job import USUAL, NewJob, SimilarJobs, variants
 from supervisor.model.payload import EMPTY, JsonText
+from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
@@ -36,7 +37,9 @@ EnqueueAnswer: TypeAlias = "tuple[int, bool]"
 T = TypeVar("T")
 
 #: Usual values are written into the statement's text. This costs no more than leaving them out.
-_USUAL_TEXT: Final = {name: f"'{usual}'" if isinstance(usual, str) else f"{usual}" for name, usual in USUAL.items()}
+_USUAL_TEXT: Final = {name: f"'{usual}'" if isinstance(usual, str) else f"{usual}" for name, usual in USUAL.items()} | {
+    "as_given": "true"
+}
 
 _ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{options})"
 
@@ -68,6 +71,7 @@ _OPTIONS: Final = {
     "rate_cost": "%s::int",
     "fair_key": "%s::text",
     "fair_weight": "%s::int",
+    "as_given": "%s::boolean",
 }
 
 LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
@@ -179,9 +183,24 @@ def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]],
     return results[0]
 
 
+def declared(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any]]:
+    """Read what the handlers of *kinds* declare. A kind whose handler declares nothing is left out."""
+    [row] = yield from send(schema, f"select {_DECLARED}", array(sorted(kinds)))
+    return dict(json.loads(row[0] or "{}"))
+
+
+def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[NewJob]]:
+    """Return *jobs* with their keys filled, if the database cannot do that because payloads are to be encrypted."""
+    kinds = () if encryption.keyring() is None else {job.kind for job in variants(jobs) if not job.as_given}
+    if not kinds:
+        return jobs
+    found = yield from declared(schema, kinds)
+    return [job.filled(found.get(job.kind, {})) for job in jobs]
+
+
 def _reserve(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
-    """The statement that reserves ids for *jobs*. If jobs leave options open, it also reads what handlers declare."""
-    kinds = {job.kind for job in variants(jobs) if len(job.decided) < len(USUAL)}
+    """The statement that reserves ids for *jobs*. For jobs by name, it also reads what handlers declare."""
+    kinds = {job.kind for job in variants(jobs) if not job.as_given}
     if not kinds:
         return _RESERVE.format(declared="null"), (len(jobs),)
     return _RESERVE.format(declared=_DECLARED), (len(jobs), array(sorted(kinds)))
@@ -299,7 +318,7 @@ def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tupl
     chosen = like.chosen(on_conflict)
     if like.headers_json != EMPTY:
         chosen["headers"] = like.headers_json
-    usual = tuple(name for name in chosen if name in USUAL and chosen[name] == USUAL[name])
+    usual = tuple(name for name in chosen if name == "as_given" or (name in USUAL and chosen[name] == USUAL[name]))
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in chosen.items() if name not in usual
     ]

@@ -25,6 +25,11 @@ async def declare(
     return tuple(others), is_new
 
 
+async def declared_for(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> dict[str, Any]:
+    """The options that are declared for each of *kinds*. A kind whose handler declares nothing is left out."""
+    return dict(await value(conn, schema, "kinds_declared", kinds=list(kinds)) or {})
+
+
 async def call_back(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> int:
     """If jobs of *kinds* were put back for lack of a handler, make them due now. Return how many there were."""
     return int(await value(conn, schema, "call_back", kinds=list(kinds)))

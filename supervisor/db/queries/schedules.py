@@ -12,7 +12,7 @@ the service that fires them (parent/maintenance/cron.py).
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.protocols import SyncConn
 
 
-_REFUSED: Final = "22023"  # invalid_parameter_value
+REFUSED: Final = "22023"  # invalid_parameter_value
 _TIMES: Final = ("set_at", "paused_at", "retired_at", "next_at", "last_tick", "last_at", "now", "added_at")
 
 MOST_OPEN: Final = 1000
@@ -181,6 +181,17 @@ async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due
     return {name: Fired(*fired) for name, *fired in found}
 
 
+async def jobs_of(conn: AsyncConnection, schema: str, entry: Open) -> tuple[str, dict[str, Any], dict[str, Any]] | None:
+    """The payload and the options of the jobs of *entry*, and what their handler declares. None if it is gone."""
+    found = await rows(conn, schema, "schedule_jobs", name=entry.name)
+    return (found[0][0], found[0][1], found[0][2]) if found else None
+
+
+async def store_keys(conn: AsyncConnection, schema: str, entry: Open, keys: Mapping[str, str]) -> None:
+    """Give the jobs of *entry* these *keys* in place of their handler's."""
+    await rows(conn, schema, "store_schedule_keys", name=entry.name, revision=entry.revision, keys=json.dumps(keys))
+
+
 def _text(at: datetime | None) -> str | None:
     return None if at is None else at.isoformat()
 
@@ -241,7 +252,7 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     except SchemaMissing:
         raise
     except Exception as error:
-        if sqlstate(error) != _REFUSED:
+        if sqlstate(error) != REFUSED:
             raise
         # The message of the SQL function begins with the name of the field.
         field, _, reason = refusal(error).partition(" ")

@@ -72,6 +72,19 @@ select d.name, f.job, f.late_s, f.held
  cross join lateral {schema}.fire_ticks(d.name, d.revision, d.at, d.ticks, d.skipped, d.following) f
 
 
+-- schedule_jobs: read the payload and the options of an entry's jobs, and what their handler declares.
+select s.payload::text, s.options, coalesce({schema}.declared_for(array[s.kind]) -> s.kind, '{}')
+  from {schema}.schedule s
+ where s.name = %(name)s
+
+
+-- store_schedule_keys: give the jobs of an entry these keys, unless the entry was changed since this revision.
+update {schema}.schedule s
+   set options = s.options || %(keys)s::jsonb
+ where s.name = %(name)s and s.revision = %(revision)s
+returning s.name
+
+
 -- plan_schedules: store when entries are due next, or why that cannot be computed. See functions/085_cron.sql.
 --
 -- Params   plans: a JSON array of objects with name, revision, next_at, problem.

@@ -24,15 +24,17 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
-from supervisor.db.connections.link import DatabaseError
+from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import MOST_OPEN, Fired, NextDue, Open
-from supervisor.errors import InvalidSchedule
+from supervisor.db.queries.schedules import MOST_OPEN, REFUSED, Fired, NextDue, Open
+from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.metrics import bounded_label, metrics
 from supervisor.model.cron import CronEntry, Due, Timetable
+from supervisor.model.keys import filled, with_braces
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.periodic import Periodic
+from supervisor.runtime import encryption
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
@@ -43,6 +45,7 @@ _LEAST_S: Final = 0.002
 _AGAIN_S: Final = 0.02
 _TELL_AGAIN_S: Final = 600.0
 _TOGETHER: Final = 100  # so many entries share a statement
+_CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
 log = get_logger("cron")
 
@@ -131,7 +134,40 @@ class CronRunner:
             await self._fire(entries)
         except DatabaseError:
             for entry in entries:
-                await self._periodic.run(partial(self._fire, [entry]), "cron")
+                await self._periodic.run(partial(self._fire_alone, entry), "cron")
+
+    async def _fire_alone(self, entry: Open) -> None:
+        """Fire *entry*. If the database refuses its job, fill its keys here, or store why it cannot fire."""
+        try:
+            await self._fire([entry])
+        except DatabaseError as error:
+            if error.sqlstate != REFUSED:
+                raise
+            try:
+                if await self._fill_keys(entry):
+                    return
+                reason = first_line(error).removeprefix("job 1: ")
+            except (InvalidJob, CannotDecrypt) as cause:
+                reason = str(cause)
+            broken = NextDue(entry, None, f"its job is refused: {reason}")
+            self._say_broken(
+                entry, broken.problem or "", "add it again with a payload and options that fit its handler"
+            )
+            await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
+
+    async def _fill_keys(self, entry: Open) -> bool:
+        """Fill the keys that the handler has declared since the encrypted *entry* was added. False if there is none."""
+        found = await self._link.call(lambda conn: schedules_sql.jobs_of(conn, self._schema, entry))
+        if found is None:
+            return False
+        payload, options, declared = found
+        unfilled = {name: key for name, key in with_braces(declared).items() if name not in options}
+        if not unfilled or not payload.startswith(encryption.START):
+            return False
+        keys = filled(unfilled, encryption.open_(payload), declared.get("arguments", {}))
+        await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, entry, keys))
+        self._look_in(_AGAIN_S)
+        return True
 
     async def _fire(self, entries: Sequence[Open]) -> None:
         # Thousands of ticks may have been missed, so this does not run on the loop.
@@ -177,14 +213,14 @@ class CronRunner:
                 remedy="to fire more of them later, raise missed",
             )
 
-    def _say_broken(self, entry: Open, problem: str) -> None:
+    def _say_broken(self, entry: Open, problem: str, remedy: str = _CORRECT_IT) -> None:
         if self._repeats.allow(f"{entry.name} {problem}") is not None:
             log.error(
                 "schedule.broken",
                 name=entry.name,
                 reason=problem,
                 did="does not fire it",
-                remedy="correct it with `supervisor schedules set`, or install the time zone's data",
+                remedy=remedy,
             )
 
 

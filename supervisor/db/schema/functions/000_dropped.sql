@@ -15,6 +15,7 @@ drop function if exists
 drop function if exists
     {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
     {schema}.cancel_waiting(timestamptz, integer),
+    {schema}.fair_name(text, jsonb),
     {schema}.named_step(bigint, text, text),
     {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
     {schema}.rate_step(integer, interval),

@@ -2,7 +2,8 @@
 
 -- declare_kinds: a supervisor declares the kinds for which it has handlers, and learns which kinds only others have.
 --
--- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them.
+-- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them,
+--          and under `arguments` those that its keys name (filled_key).
 --          Former names of handlers are included. ttl_s: for how many seconds this is valid unless it is repeated.
 -- Rule     Two sets of handlers may declare a kind differently. Then the set that appeared last applies, until its last
 --          supervisor has stopped. A set that was away for 15 minutes counts as new. So during a deploy the old release
@@ -68,24 +69,105 @@ begin
 end
 $fn$;
 
--- all_declared: do what as_declared does, for each element of a bulk that leaves options to its handler. Internal.
+-- filled_key: a key with the job's arguments in place of the names in braces. Internal.
 --
--- An element that sets queue, priority, max_attempts and max_crashes leaves nothing to its handler. It is taken as it
--- is.
+-- Params   p_option: how errors name the key. p_arguments: those that the handler's keys name, in the form of Arguments
+--          in supervisor/model/keys.py, which has the same rule. All names in the payload are arguments too.
+--          p_declared: whether the key is the handler's. If the payload is encrypted, the producer has filled the keys
+--          that it gives.
+-- Raises   22023, if the key names an argument that is missing, or that cannot be part of a key.
+create or replace function {schema}.filled_key(p_option text, p_key text, p_payload jsonb, p_arguments jsonb, p_declared boolean)
+returns text
+language plpgsql immutable as $fn$
+declare
+    v_sealed  boolean := p_payload ?& '{key_id,encrypted}' and p_payload ->> 'encrypted' like 'gAAAAA%';
+    v_made    text := '';
+    v_part    text;
+    v_name    text[];
+    v_known   jsonb;
+    v_value   jsonb;
+    v_problem text;
+begin
+    if v_sealed and not p_declared then
+        return p_key;
+    end if;
+    for v_part in select m[1] from regexp_matches(p_key, '[{][^{}]+[}]|[^{]+|[{]', 'g') as m loop
+        v_name := regexp_match(v_part, '^[{]([^{}.[!]+)([.[!][^{} ]*)?[}]$');
+        v_known := p_arguments -> v_name[1];
+        if v_known is not null or not v_sealed and p_payload ? v_name[1] then
+            v_value := coalesce(
+                case when v_known ? 'position'
+                     then coalesce(p_payload -> 'kwargs' -> v_name[1], p_payload -> 'args' -> (v_known ->> 'position')::integer)
+                     else p_payload -> v_name[1] end,
+                v_known -> 'default');
+            v_problem := case
+                when v_name[2] is not null then ': braces must hold only the name of an argument'
+                when v_sealed then ' from an encrypted payload: give the job its own key, or add it again with this release'
+                when v_value is null then ': the payload lacks this argument'
+                when jsonb_typeof(v_value) in ('array', 'object') then ' with a list or an object: give the job its own key' end;
+            if v_problem is not null then
+                raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023';
+            end if;
+            v_part := case when jsonb_typeof(v_value) = 'number' then trim_scale(v_value::numeric)::text
+                           else coalesce(v_value #>> '{}', '') end;
+        end if;
+        v_made := v_made || v_part;
+    end loop;
+    if v_made = '' then
+        raise exception '%: % is empty with these arguments: put a fixed text before the braces', p_option, p_key using errcode = '22023';
+    end if;
+    if octet_length(v_made) > 1024 and v_made <> p_key then
+        return left(v_made, 200) || '#' || encode(sha256(convert_to(v_made, 'UTF8')), 'hex');
+    end if;
+    return v_made;
+end
+$fn$;
+
+-- completed: one element of a bulk with what its handler declares, and with its keys filled. Internal.
+--
+-- Params   p_options: what the handler declares; null: nothing. p_place: how errors name the element.
+create or replace function {schema}.completed(p_job jsonb, p_options jsonb, p_place text) returns jsonb
+language plpgsql immutable as $fn$
+declare
+    v_job    jsonb := case when p_options is null then p_job else {schema}.as_declared(p_job, p_options - 'arguments') end;
+    v_option text;
+begin
+    foreach v_option in array array['unique_key', 'ordering_key', 'concurrency_key', 'rate_key', 'fair_key'] loop
+        if v_job ->> v_option like '%{%' then
+            v_job := v_job || jsonb_build_object(v_option, {schema}.filled_key(
+                p_place || v_option, v_job ->> v_option, coalesce(p_job -> 'payload', '{}'), p_options -> 'arguments',
+                p_job ->> v_option is null));
+        end if;
+    end loop;
+    return v_job;
+end
+$fn$;
+
+-- all_declared: do what `completed` does, for each element of a bulk that is not to be taken as_given. Internal.
 create or replace function {schema}.all_declared(p_jobs jsonb) returns jsonb
 language plpgsql stable as $fn$
 begin
-    if exists (select from {schema}.handler) and exists (
-               select from jsonb_array_elements(p_jobs) as e (job)
-                 join {schema}.handler h on h.kind = e.job ->> 'kind'
-                where not e.job ?& '{queue,priority,max_attempts,max_crashes}') then
-        return (select jsonb_agg(case when h.kind is null or e.job ?& '{queue,priority,max_attempts,max_crashes}' then e.job
-                                      else {schema}.as_declared(e.job, h.options) end order by e.ord)
+    if not p_jobs @? '$[*] ? (!(@.as_given == true))' then
+        return p_jobs;
+    end if;
+    if p_jobs @? '$[*] ? (@.unique_key like_regex "[{]" || @.ordering_key like_regex "[{]" || @.concurrency_key like_regex "[{]"
+                          || @.rate_key like_regex "[{]" || @.fair_key like_regex "[{]")'
+       or exists (select from {schema}.handler)
+          and exists (select from jsonb_array_elements(p_jobs) as e (job) join {schema}.handler h on h.kind = e.job ->> 'kind') then
+        return (select jsonb_agg(case when e.job -> 'as_given' = 'true' then e.job
+                                      else {schema}.completed(e.job, h.options, 'job ' || e.ord || ': ') end order by e.ord)
                   from jsonb_array_elements(p_jobs) with ordinality as e (job, ord)
                   left join {schema}.handler h on h.kind = e.job ->> 'kind');
     end if;
     return p_jobs;
 end
+$fn$;
+
+-- completed_one: do what all_declared does, for a single element. Internal.
+create or replace function {schema}.completed_one(p_job jsonb, p_place text) returns jsonb
+language sql stable as $fn$
+    select case when p_job -> 'as_given' = 'true' then p_job
+                else {schema}.completed(p_job, (select h.options from {schema}.handler h where h.kind = p_job ->> 'kind'), p_place) end
 $fn$;
 
 -- declared_for: the options that are declared for these kinds; null if there are none. For clients that write rows

@@ -391,7 +391,8 @@ $fn$;
 --          a time in the past, the job is due now. priority: -100 to 100, a lower number runs sooner.
 --          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
 --          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
---          no keys. A job for which all of the first four are given is taken as it is.
+--          no keys. Each key may name arguments of the job in braces (filled_key).
+--          as_given: take nothing from the handler, and fill no key. For producers that have done both.
 --          unique_key: at most one queued or running job has it. on_conflict: what happens if another job has it: skip
 --          (keep that job), replace (a queued job gets the new kind, payload, place and limits, and forgets its steps;
 --          a running or ended job is kept), raise (an error).
@@ -403,8 +404,8 @@ $fn$;
 --          concurrency_key, concurrency_limit: at most so many jobs with the same key run at a time.
 --          rate_key, rate_limit, rate_period: at most so many jobs with the same key start in any such period, evenly
 --          spread. rate_cost: how much of the limit this job uses up; the default is 1.
---          fair_key: jobs of different keys take turns in their queue. It may name arguments of the job in braces
---          (docs/queues.md). fair_weight: how many turns the key gets while others get one, 1 to 10.
+--          fair_key: jobs of different keys take turns in their queue. fair_weight: how many turns the key gets while
+--          others get one, 1 to 10.
 --          after: ids of jobs that must be done first. after_failed: what happens if one of them is dead or cancelled:
 --          hold (wait for its retry), cancel, run.
 --          start_within: if the job has not started so long after it was due, it is cancelled as expired.
@@ -440,7 +441,8 @@ create or replace function {schema}.enqueue(
     start_within      interval    default null,
     rate_cost         integer     default null,
     fair_key          text        default null,
-    fair_weight       integer     default null
+    fair_weight       integer     default null,
+    as_given          boolean     default false
 ) returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
@@ -456,23 +458,23 @@ declare
     v_replaced boolean;
     d          record;
 begin
-    -- If all of these are given, nothing is left to the handler. Otherwise its declared values apply, and then the
-    -- defaults.
-    if num_nulls(enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
+    -- What is not given comes from the handler's declared values, and then from the defaults.
+    if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
         select coalesce(enqueue.queue, h.options ->> 'queue', 'default'),
                coalesce(enqueue.priority, (h.options ->> 'priority')::integer, 0),
                coalesce(enqueue.max_attempts, (h.options ->> 'max_attempts')::integer, 20),
                coalesce(enqueue.max_crashes, (h.options ->> 'max_crashes')::integer, 3),
                h.options - '{queue,priority,max_attempts,max_crashes}'::text[]
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
-          from (select) as one left join {schema}.handler h on h.kind = enqueue.kind;
-        if v_declared <> '{}' then
+          from (select) as one left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
+        if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat(
+               enqueue.unique_key, enqueue.ordering_key, enqueue.concurrency_key, enqueue.rate_key, enqueue.fair_key), '{') > 0 then
             select x.* into d
-              from jsonb_to_record({schema}.as_declared(
+              from jsonb_to_record({schema}.completed(
                        jsonb_strip_nulls(jsonb_build_object(
                            'unique_key', enqueue.unique_key, 'ordering_key', enqueue.ordering_key,
                            'concurrency_key', enqueue.concurrency_key, 'rate_key', enqueue.rate_key,
-                           'fair_key', enqueue.fair_key)), v_declared)) as x (
+                           'fair_key', enqueue.fair_key)) || jsonb_build_object('payload', enqueue.payload), v_declared, '')) as x (
                    unique_key text, unique_for float8, unique_states text[], ordering_key text, on_dead text, concurrency_key text,
                    concurrency_limit integer, rate_key text, rate_limit integer, rate_period float8, rate_cost integer,
                    start_within float8, fair_key text, fair_weight integer);
@@ -542,7 +544,6 @@ begin
                       enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period, enqueue.rate_cost, null);
     end if;
     if enqueue.unique_key is null then
-        enqueue.fair_key := {schema}.fair_name(enqueue.fair_key, enqueue.payload);
         if enqueue.fair_key is not null and not v_gated and v_run_at <= v_now then
             v_place := ({schema}.turn_places(array[enqueue.queue], array[enqueue.priority], array[enqueue.fair_key],
                                              array[enqueue.fair_weight], '{}'))[1];
@@ -720,7 +721,7 @@ begin
           into v_keys, v_weights, v_places
           from (select e.ordinality as ord, n.queue, n.priority, (e.value ->> 'fair_weight')::integer as weight,
                        n.run_at <= v_now and not {schema}.names_gate(e.value) as due,
-                       case when e.value ->> 'unique_key' is null then {schema}.fair_name(e.value ->> 'fair_key', n.payload) end as key
+                       case when e.value ->> 'unique_key' is null then e.value ->> 'fair_key' end as key
                   from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
                  cross join lateral {schema}.new_job(e.value, v_now) n) x;
     end if;
@@ -851,7 +852,7 @@ begin
     if jsonb_typeof(enqueue_batch.callback) is distinct from 'object' then
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
     end if;
-    enqueue_batch.callback := {schema}.all_declared(jsonb_build_array(enqueue_batch.callback)) -> 0;
+    enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
     select x.* into c
       from jsonb_to_record(enqueue_batch.callback) as x (
            kind text, queue text, priority integer, run_at timestamptz, delay float8,

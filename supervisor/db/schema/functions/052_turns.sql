@@ -11,23 +11,6 @@
 -- Concurrent producers do not see each other's jobs, and never wait for each other. Their jobs may get equal places.
 -- Later     A job that is due later gets its place then. A note of {turn_gate} causes that; its key is the job's id.
 
--- fair_name: the fair_key of a job, with its arguments instead of the names in braces. An argument that is missing counts
--- as empty. Internal.
-create or replace function {schema}.fair_name(p_key text, p_payload jsonb) returns text
-language plpgsql immutable as $fn$
-declare
-    v_name text;
-begin
-    if p_key like '%{%' then
-        for v_name in select distinct m[1] from regexp_matches(p_key, '[{]([^{}]+)[}]', 'g') as m loop
-            p_key := replace(p_key, '{' || v_name || '}', coalesce(p_payload ->> v_name, ''));
-        end loop;
-        p_key := left(p_key, 1000);
-    end if;
-    return p_key;
-end
-$fn$;
-
 -- turn_places: the places of jobs that are due now. Internal.
 --
 -- Params   p_queues, p_priorities, p_keys, p_weights: arrays of one length. A job without a key gets no place.
@@ -126,7 +109,7 @@ $fn$;
 create or replace function {schema}.give_turn(p_id bigint, p_key text, p_weight integer) returns void
 language plpgsql as $fn$
 begin
-    update {schema}.job j set fair_key = {schema}.fair_name(p_key, j.payload), fair_weight = p_weight where j.id = p_id;
+    update {schema}.job j set fair_key = p_key, fair_weight = p_weight where j.id = p_id;
     perform {schema}.take_turns(array[p_id]);
 end
 $fn$;

@@ -189,7 +189,7 @@ language sql immutable as $fn$
                'headers', coalesce(p_row.options -> 'headers', '{}') || p_headers)
            || case when p_row.added_at is null then jsonb_build_object(
                'queue', p_row.queue, 'priority', p_row.priority, 'max_attempts', p_row.max_attempts,
-               'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key) else '{}' end
+               'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key, 'as_given', true) else '{}' end
 $fn$;
 
 -- fire_ticks: add the jobs for an entry's due ticks and set the next tick, in one statement.
@@ -423,7 +423,9 @@ begin
         raise exception 'options must not have run_at, delay, after, after_failed, kind, payload or on_conflict'
             using errcode = '22023';
     end if;
-    select x.* into o from jsonb_to_record(add_schedule.options) as x (
+    -- The job is checked as a tick will add it, so that a key that cannot be filled is refused now.
+    select x.* into o from jsonb_to_record({schema}.completed_one(
+        add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload), '')) as x (
         queue text, priority integer, max_attempts integer, max_crashes integer, timeout float8, unique_key text, headers jsonb,
         ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text, rate_limit integer,
         rate_period float8, unique_for float8, unique_states text[], start_within float8, rate_cost integer,
@@ -441,7 +443,7 @@ begin
                                         options, added_at)
     values (add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
             coalesce(o.queue, 'default'), coalesce(o.priority, 0), coalesce(o.max_attempts, 20), coalesce(o.max_crashes, 3),
-            o.unique_key, add_schedule.payload, jsonb_strip_nulls(add_schedule.options), clock_timestamp())
+            add_schedule.options ->> 'unique_key', add_schedule.payload, jsonb_strip_nulls(add_schedule.options), clock_timestamp())
         on conflict (name) do update
        set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
            priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,

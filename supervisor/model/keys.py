@@ -1,0 +1,141 @@
+"""Arguments in the keys of a job: `unique_key="sync:{account}"` is "sync:7" for the job with account=7.
+
+    a handler's own enqueue       --> filled here, and sent `as_given`
+    by name, with encryption      --> filled here, from the stored declaration: the database cannot read the payload
+    by name, from Python or SQL   --> filled by the database
+
+Always true: the database and this module make the same key of the same arguments. A value is put in once, and braces in
+it mean nothing. Braces that name no argument stay as they are. A key that names an argument is filled or refused.
+
+Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (needs.py).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any, Final, TypeAlias
+
+from pydantic_core import to_jsonable_python
+
+from supervisor.errors import InvalidJob
+from supervisor.model.payload import MAX_KEY_BYTES, encode
+
+KEYS: Final = ("unique_key", "ordering_key", "concurrency_key", "rate_key", "fair_key")
+
+Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
+"""What is known of a handler's arguments, by name, as JSON. `default`: the value if the payload has none. `position`:
+the payload has the form {"args": [...], "kwargs": {...}}; this is the index in args, or None."""
+
+_BRACES: Final = re.compile(r"\{([^{}.\[!]+)([.\[!][^{} ]*)?\}")
+_DECLARED: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
+_KEPT_CHARACTERS: Final = 200  # of a key that is too long; a digest of all of it follows
+_FORWARDED: Final = "_supervisor_arguments"
+
+
+def with_braces(options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the keys among *options* that may name arguments."""
+    return {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
+
+
+def filled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> dict[str, str]:
+    """Return *keys* for the job whose *payload* is this JSON text. All names in the payload count as arguments.
+
+    Raises:
+        InvalidJob: A key names an argument that is missing, or that cannot be part of a key.
+    """
+    values = json.loads(payload, parse_float=Decimal) if keys else {}
+    return {option: _filled(option, key, values, arguments) for option, key in keys.items()}
+
+
+def named_in(keys: Mapping[str, str], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
+    """Return the *arguments* that the declared *keys* of a handler name.
+
+    Raises:
+        InvalidJob: A key names an argument, and has other braces that cannot be filled. A fair_key has no use as a
+            constant, so all of its braces must name arguments.
+    """
+    named: dict[str, Mapping[str, Any]] = {}
+    for option, key in keys.items():
+        found = _DECLARED.findall(key)
+        if option != "fair_key" and not any(name in arguments for name, _ in found):
+            continue
+        for name, more in found:
+            if more or name not in arguments:
+                known = "braces must hold the name of an argument, as in 'sync:{account}'"
+                raise InvalidJob(option, f"{key!r}: {known}; {name + more!r} is none")
+            named[name] = arguments[name]
+    return named
+
+
+def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
+    """Return the arguments of the handler *fn*, whose payload has the names of *defaults*."""
+    forwarded: Arguments | None = getattr(fn, _FORWARDED, None)
+    if forwarded is not None:
+        return forwarded
+    return {name: {} if name in required else _default(value) for name, value in defaults.items()}
+
+
+def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
+    """Return the arguments of a payload with the args and kwargs for *target*, after its first *skipped* parameters."""
+    found: dict[str, Mapping[str, Any]] = {}
+    for position, one in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
+        if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+            default = {} if one.default is one.empty else _default(one.default)
+            found[one.name] = {"position": None if one.kind is one.KEYWORD_ONLY else position, **default}
+    return found
+
+
+def forward(fn: Callable[..., Any], arguments: Arguments) -> None:
+    """Let the keys of the handler *fn* name the *arguments* of the function that it calls, in place of its own."""
+    setattr(fn, _FORWARDED, arguments)
+
+
+def _default(value: object) -> dict[str, Any]:
+    with suppress(ValueError, InvalidJob):  # a default without a JSON form fills no key, so the job must give a value
+        return dict(json.loads(encode({"default": to_jsonable_python(value, bytes_mode="base64")})))
+    return {}
+
+
+def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Arguments) -> str:
+    def part(found: re.Match[str]) -> str:
+        name = found[1]
+        if name not in arguments and name not in values:
+            return found[0]
+        if found[2]:
+            raise InvalidJob(option, f"{found[0]} cannot be filled: braces must hold only the name of an argument")
+        given = _given(name, values, arguments.get(name, {}))
+        if not given:
+            raise InvalidJob(option, f"{found[0]} cannot be filled: the payload lacks this argument")
+        if isinstance(given[0], list | dict):
+            raise InvalidJob(option, f"{found[0]} cannot be filled with a list or an object: give the job its own key")
+        return _text(given[0])
+
+    made = _BRACES.sub(part, key)
+    if not made:
+        raise InvalidJob(option, f"{key} is empty with these arguments: put a fixed text before the braces")
+    if len(data := made.encode()) > MAX_KEY_BYTES:
+        return f"{made[:_KEPT_CHARACTERS]}#{hashlib.sha256(data).hexdigest()}"
+    return made
+
+
+def _given(name: str, values: Mapping[str, Any], argument: Mapping[str, Any]) -> list[Any]:
+    """Return the value of an argument in a list, or an empty list if it has none."""
+    if "position" in argument:
+        args, position = values.get("args"), argument["position"]
+        values = kwargs if isinstance(kwargs := values.get("kwargs"), dict) else {}
+        if name not in values and isinstance(args, list) and position is not None and position < len(args):
+            return [args[position]]
+    return [values[name]] if name in values else [argument["default"]] if "default" in argument else []
+
+
+def _text(value: object) -> str:
+    if isinstance(value, float | Decimal):  # 1.0 and 1 are the same number in JSON
+        digits = format(Decimal(str(value)), "f") if value else "0"
+        return digits.rstrip("0").rstrip(".") if "." in digits else digits
+    return "" if value is None else value if isinstance(value, str) else json.dumps(value)
