@@ -324,7 +324,7 @@ class NewJob:
             named.update(self.more)
         if self.unique_key is not None:
             named["unique_key"] = self.unique_key
-        if on_conflict != "skip":  # also without a key, because the handler may declare one
+        if self.unique_key is not None or on_conflict == "replace":  # the handler may declare the key
             named["on_conflict"] = on_conflict
         if self.as_given:
             named["as_given"] = True

@@ -42,7 +42,7 @@ from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
 if TYPE_CHECKING:
-    from psycopg import AsyncConnection
+    from supervisor.db.connections.service_connection import ServiceConnection
 
 T = TypeVar("T")
 
@@ -230,7 +230,7 @@ class Consumer:
         for one in parked:
             self._repeats.tell(log.error, "event.parked", topic=one.topic, event_id=one.event_id, reason=one.reason)
 
-    async def _persist(self, send: Callable[[AsyncConnection], Awaitable[T]], stop: asyncio.Event) -> T:
+    async def _persist(self, send: Callable[[ServiceConnection], Awaitable[T]], stop: asyncio.Event) -> T:
         """Call *send* until the database answers."""
         while True:
             try:

@@ -316,6 +316,22 @@ def test_keys_that_a_handler_declares_later_are_filled_or_the_schedule_says_why_
     assert db.rows("select distinct ordering_key from supervisor.jobs") == [("o:7",)]
 
 
+def test_the_first_tick_after_a_command_counts_although_no_service_ran(db: Database, service: Start) -> None:
+    for name in ("added", "resumed", "set"):
+        db.rows("select supervisor.add_schedule(%s, 'k', %s)", [name, NEVER if name == "set" else EACH["cron"]])
+    db.rows("select supervisor.pause_schedule('resumed')")
+    began = now(db)
+    db.rows("select supervisor.resume_schedule('resumed'), supervisor.set_schedule('set', %s)", [EACH["cron"]])
+    db.execute("update supervisor.schedule set missed = 1000")
+    ended = now(db)
+    wait_until(lambda: now(db) > ended + SECOND, 5, "the first tick has passed")
+    db.rows("select supervisor.add_schedule('added', 'k', %s, missed => 1000)", [EACH["cron"]])  # as at each start
+    service(**QUICK, env=entries(k=[]), queues="other")
+    first = {name: wait_ticks(db, name, 1)[0] for name in ("added", "resumed", "set")}
+    assert max(first.values()) <= ended + SECOND
+    assert min(first["resumed"], first["set"]) > began
+
+
 def test_the_first_schedule_is_heard_of_while_the_service_rests(db: Database, service: Start) -> None:
     service(**QUICK, env=entries(k=[]))
     db.rows("select supervisor.add_schedule('each', 'k', '* * * * * *')")

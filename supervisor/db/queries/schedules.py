@@ -43,7 +43,7 @@ class Open(NamedTuple):
     """An entry that is neither paused nor retired, with the settings that apply now.
 
     *defined* says whether the entry fires: an application has added it, or a running supervisor has its handler.
-    *keyed* says whether its jobs have a unique key.
+    *keyed* says whether its jobs have a unique key. Without a *next_at*, the first tick comes after *plan_from*.
     """
 
     name: str
@@ -57,6 +57,7 @@ class Open(NamedTuple):
     now: datetime
     defined: bool
     keyed: bool = False
+    plan_from: datetime | None = None
 
 
 class Schedule(NamedTuple):

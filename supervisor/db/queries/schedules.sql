@@ -24,7 +24,8 @@ select {schema}.declare_schedules(%(kinds)s::text[], %(entries)s::jsonb, %(ttl_s
 -- Returns  name, kind, revision; cron, tz and missed as they apply now; next_at; problem; the database's clock; whether
 --          the entry fires: an application has added it, or a running supervisor defines it. If none does, the entry will
 --          soon be retired, or all supervisors were down. A supervisor that starts declares its entries first. keyed:
---          whether its jobs have a unique key, for which adding them may wait.
+--          whether its jobs have a unique key, for which adding them may wait. Last, the time after which the first tick
+--          of an entry without a next_at comes.
 -- Index    schedule_next, which a volatile clock could not use; schedule_version_pkey once per entry of a handler.
 select s.name, s.kind, s.revision, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
        s.next_at, s.problem, clock_timestamp(),
@@ -32,7 +33,8 @@ select s.name, s.kind, s.revision, coalesce(s.set_cron, s.cron), coalesce(s.set_
        or exists (select from {schema}.schedule_version v
                    where v.kind = s.kind and v.expires_at > clock_timestamp()
                      and v.entries @> jsonb_build_array(jsonb_build_object('name', s.name))),
-       s.unique_key is not null or exists (select from {schema}.handler h where h.kind = s.kind and h.options ? 'unique_key')
+       s.unique_key is not null or exists (select from {schema}.handler h where h.kind = s.kind and h.options ? 'unique_key'),
+       least(s.plan_from, clock_timestamp())
   from (select n.* from (select x.* from {schema}.schedule x
                           where x.retired_at is null and x.paused_at is null and x.next_at is null limit %(most)s) n
         union all

@@ -237,7 +237,7 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
 def _planned(entry: Open) -> NextDue:
     """When *entry* is due next, or why that cannot be computed."""
     try:
-        next_at = _timetable(entry.cron, entry.tz).after(entry.now)
+        next_at = _timetable(entry.cron, entry.tz).after(entry.plan_from or entry.now)
     except InvalidSchedule as error:
         return NextDue(entry, None, f"{error.field}: {error.reason}")
     return NextDue(entry, next_at, "cron: is never due within fifty years" if next_at is None else None)

@@ -315,8 +315,8 @@ begin
             update {schema}.job j
                set kind = p_kind, payload = p_payload, queue = p_queue, priority = p_priority, run_at = v_run_at,
                    max_attempts = p_max_attempts, max_crashes = p_max_crashes, timeout = p_timeout, headers = p_headers,
-                   attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, fair_key = null,
-                   fair_weight = null, gated = nullif(p_gated, false), created_at = case when j.claims > 0 then p_now else j.created_at end,
+                   attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null,
+                   fair_key = null, fair_weight = null, gated = nullif(p_gated, false), created_at = case when j.claims > 0 then p_now else j.created_at end,
                    unique_key = case when v_row_holds then p_unique_key end
              where j.id = v_other;
             if v_held then
@@ -541,7 +541,7 @@ begin
         v_gated := num_nonnulls(enqueue.ordering_key, enqueue.concurrency_key, enqueue.rate_key) > 0
                    or coalesce(cardinality(enqueue.after), 0) > 0;
         v_gate := row(null, null, v_run_at, enqueue.ordering_key, coalesce(enqueue.on_dead = 'hold', false), enqueue.concurrency_key,
-                      enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period, enqueue.rate_cost, null);
+                      enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period, enqueue.rate_cost, null, null, null);
     end if;
     if enqueue.unique_key is null then
         if enqueue.fair_key is not null and not v_gated and v_run_at <= v_now then
@@ -749,7 +749,7 @@ begin
     if v_more then
         select array_agg(row(v_ids[e.ordinality], null, n.run_at,
                              x.ordering_key, coalesce(x.on_dead = 'hold', false), x.concurrency_key, x.concurrency_limit,
-                             x.rate_key, x.rate_limit, make_interval(secs => x.rate_period), x.rate_cost, null)::{schema}.gated
+                             x.rate_key, x.rate_limit, make_interval(secs => x.rate_period), x.rate_cost, null, null, null)::{schema}.gated
                          order by e.ordinality)
           into v_gates
           from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
@@ -795,7 +795,7 @@ begin
         ord := r.ord;
         if r.gated then
             v_gate := row(null, null, r.run_at, r.ordering_key, coalesce(r.on_dead = 'hold', false), r.concurrency_key,
-                          r.concurrency_limit, r.rate_key, r.rate_limit, make_interval(secs => r.rate_period), r.rate_cost, null);
+                          r.concurrency_limit, r.rate_key, r.rate_limit, make_interval(secs => r.rate_period), r.rate_cost, null, null, null);
         end if;
         select x.id, x.created, x.replaced into id, created, v_replaced
           from {schema}.add_keyed(v_ids[r.ord], r.kind, r.payload, r.queue, r.priority, r.run_at, v_now, r.max_attempts, r.max_crashes,
@@ -888,7 +888,7 @@ begin
     end loop;
     v_gated := num_nonnulls(c.ordering_key, c.concurrency_key, c.rate_key) > 0 or v_after <> '{}';
     v_gate := row(null, null, v_run_at, c.ordering_key, coalesce(c.on_dead = 'hold', false), c.concurrency_key, c.concurrency_limit,
-                  c.rate_key, c.rate_limit, make_interval(secs => c.rate_period), c.rate_cost, null);
+                  c.rate_key, c.rate_limit, make_interval(secs => c.rate_period), c.rate_cost, null, null, null);
     c.after_failed := coalesce(c.after_failed, 'run');
     ord := 0;
     if c.unique_key is null then

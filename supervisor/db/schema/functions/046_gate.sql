@@ -112,7 +112,7 @@ declare
     v_due timestamptz[];
 begin
     with moved as (
-        update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key)
+        update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key), turn = null
          where g.job_id = any (p_ids) and g.gate = p_from
         returning g.job_id, g.gate, g.due_at, g.ordering_key, g.concurrency_key, g.rate_key),
     noted as (
@@ -185,7 +185,8 @@ end
 $fn$;
 
 -- pass_concurrency: admit as many jobs of a concurrency_key as there is room for, by the limit of each job. Jobs that
--- have been due for the longest time come first. The caller has locked the key.
+-- have been due for the longest time come first, and those with a fair_key take turns (052_turns.sql). The caller has
+-- locked the key.
 create or replace function {schema}.pass_concurrency(p_key text) returns bigint[]
 language plpgsql
 set plan_cache_mode = force_generic_plan
@@ -200,15 +201,26 @@ declare
     v_now  timestamptz := clock_timestamp();
     v_held bigint;
     v_ids  bigint[] := '{}';
-    r      record;
+    v_met  bigint[] := '{}';  -- the jobs with a fair_key that were tried
+    v_turn {schema}.gated;
+    r      {schema}.gated;
 begin
     select count(*) into v_held from {schema}.gated g
      where g.concurrency_key = p_key and (g.gate is null or g.gate = {rate_gate});
     for r in
-        select g.job_id, g.concurrency_limit from {schema}.gated g
+        select g.* from {schema}.gated g
          where g.concurrency_key = p_key and g.gate = {concurrency_gate} and g.due_at <= v_now
          order by g.due_at, g.job_id
     loop
+        if r.fair_key is not null then
+            if v_met = '{}' then
+                perform {schema}.deal_turns({concurrency_gate}, p_key, v_now);
+            end if;
+            v_turn := {schema}.next_turn({concurrency_gate}, p_key, v_met);
+            r := case when v_turn.job_id is null then r else v_turn end;
+            continue when r.job_id = any (v_met);
+            v_met := v_met || r.job_id;
+        end if;
         exit when v_held >= r.concurrency_limit;
         if cardinality(v_ids) >= 100 then
             insert into {schema}.gate_note (at, gate, key) values (clock_timestamp(), {concurrency_gate}, p_key);
@@ -248,7 +260,9 @@ declare
     v_step  interval;
     v_again timestamptz;
     v_ids   bigint[] := '{}';
-    r       record;
+    v_met   bigint[] := '{}';  -- the jobs with a fair_key that were tried
+    v_turn  {schema}.gated;
+    r       {schema}.gated;
 begin
     -- One statement reads both tables, because the end of a run moves its start from one to the other. Starts in the
     -- future are ignored: if the clock was set back, they must not block the key.
@@ -264,10 +278,19 @@ begin
     delete from {schema}.rate s where s.key = p_key and (s.started_at < v_last or s.started_at > v_now);
     select array_agg(o.id), v_cost + coalesce(sum(o.cost), 0) into v_owed, v_cost from {schema}.rate_owed o where o.key = p_key;
     for r in
-        select g.job_id, g.rate_limit, g.rate_period, g.rate_cost from {schema}.gated g
+        select g.* from {schema}.gated g
          where g.rate_key = p_key and g.gate = {rate_gate} and g.due_at <= v_now
          order by g.due_at, g.job_id
     loop
+        if r.fair_key is not null then
+            if v_met = '{}' then
+                perform {schema}.deal_turns({rate_gate}, p_key, v_now);
+            end if;
+            v_turn := {schema}.next_turn({rate_gate}, p_key, v_met);
+            r := case when v_turn.job_id is null then r else v_turn end;
+            continue when r.job_id = any (v_met);
+            v_met := v_met || r.job_id;
+        end if;
         v_step := {schema}.rate_step(r.rate_limit, r.rate_period, coalesce(v_open, v_cost));
         if v_ids <> '{}' then
             v_again := v_now + v_step;
@@ -491,7 +514,7 @@ $fn$;
 create or replace function {schema}.add_gated_many(
     p_jobs {schema}.gated[], p_children bigint[], p_parents bigint[], p_failed text[]
 ) returns void
-language plpgsql as $fn$
+language plpgsql set enable_seqscan = off as $fn$
 declare
     v_at timestamptz;
 begin
@@ -500,11 +523,11 @@ begin
       from unnest(p_children, p_parents, p_failed) as l (child, parent, failed);
     with added as (
         insert into {schema}.gated (job_id, gate, due_at, ordering_key, ordering_hold, concurrency_key, concurrency_limit,
-                                    rate_key, rate_limit, rate_period, rate_cost)
+                                    rate_key, rate_limit, rate_period, rate_cost, fair_key)
         select g.job_id, case when g.job_id = any (p_children) then {parents_gate}
                               else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end,
                g.due_at, g.ordering_key, coalesce(g.ordering_hold, false), g.concurrency_key, g.concurrency_limit,
-               g.rate_key, g.rate_limit, g.rate_period, g.rate_cost
+               g.rate_key, g.rate_limit, g.rate_period, g.rate_cost, (select j.fair_key from {schema}.job j where j.id = g.job_id)
           from unnest(p_jobs) as g
         returning job_id, gate, due_at, ordering_key, concurrency_key, rate_key),
     noted as (
@@ -744,7 +767,7 @@ language plpgsql as $fn$
 declare
     v_gated {schema}.gated;
 begin
-    update {schema}.gated g set gate = case when p_status = 'dead' then {dead_gate} else {cancelled_gate} end
+    update {schema}.gated g set gate = case when p_status = 'dead' then {dead_gate} else {cancelled_gate} end, turn = null
      where g.job_id = p_id
     returning g.* into v_gated;
     -- The job no longer waits in a step. If it is retried, its next run begins to wait again.
@@ -803,7 +826,7 @@ begin
         perform {schema}.go_back(p_id, p_at, true);
         return case when exists (select from {schema}.gated g where g.job_id = p_id and g.gate is not null) then v_gated.due_at end;
     end if;
-    update {schema}.gated g set due_at = p_at where g.job_id = p_id;
+    update {schema}.gated g set due_at = p_at, turn = null where g.job_id = p_id;
     if v_gated.gate in ({concurrency_gate}, {rate_gate}) then
         insert into {schema}.gate_note (at, gate, key)
         values (greatest(clock_timestamp(), p_at), v_gated.gate,

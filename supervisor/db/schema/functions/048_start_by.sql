@@ -22,7 +22,8 @@ as $fn$
 begin
     with limited as (
         update {schema}.job j
-           set start_by = least({schema}.parked_at(), l.within + coalesce(
+           set start_within = l.within,
+               start_by = least({schema}.parked_at(), l.within + coalesce(
                    (select g.due_at from {schema}.gated g where g.job_id = l.id and g.gate is not null), greatest(j.run_at, j.created_at)))
           from unnest(p_ids, p_within) as l (id, within)
          where j.id = l.id

@@ -2,6 +2,7 @@
 --
 --   enqueue --turn_places-->                  run_at: the job's place in its lane
 --   a gate, or a due time --take_turns-->     the same
+--   a permit or a rate --deal_turns-->        gated.turn: the order in which jobs pass that gate
 --
 -- Places    A claim takes the jobs of a lane in the order of run_at. So claims need not know of keys. The first job of a key
 --           gets the place of the job that is next in the lane. Each further one comes one gap after the previous one.
@@ -110,6 +111,88 @@ create or replace function {schema}.give_turn(p_id bigint, p_key text, p_weight 
 language plpgsql as $fn$
 begin
     update {schema}.job j set fair_key = p_key, fair_weight = p_weight where j.id = p_id;
+    update {schema}.gated g set fair_key = p_key where g.job_id = p_id;
     perform {schema}.take_turns(array[p_id]);
+end
+$fn$;
+
+-- deal_turns: give turns to the due jobs with a fair_key that wait for a permit or a rate. Internal; the caller has
+-- locked the key.
+--
+-- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job that is next there.
+--          With the weight n a round has n turns. A job loses its turn when it passes the gate or gets another due time.
+-- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
+-- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
+create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off
+set jit = off
+as $fn$
+declare
+    c_round constant integer := 2520;  -- every weight divides it
+    c_most  constant integer := 1000;
+    v_ids   bigint[];
+    v_next  bigint;
+    v_dealt integer;
+begin
+    v_ids := array(
+        select g.job_id from {schema}.gated g
+         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+           and g.fair_key is not null and g.turn is null and g.gate in ({concurrency_gate}, {rate_gate}) and g.due_at <= p_now
+         order by g.due_at, g.job_id limit c_most);
+    if v_ids = '{}' then
+        return;
+    end if;
+    v_next := coalesce(({schema}.next_turn(p_gate, p_key, '{}')).turn, 0);
+    with free as materialized (
+        select j.id, j.fair_key, c_round / coalesce(j.fair_weight, 1) as step from {schema}.job j
+         where j.id = any (v_ids) for no key update skip locked),
+    lasts as materialized (
+        select k.fair_key, (
+               select g.turn from {schema}.gated g
+                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+                  and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn is not null
+                order by g.turn desc limit 1) as turn
+          from (select distinct f.fair_key from free f) k),
+    dealt as materialized (
+        -- A row without an id stands for the last turn of its key.
+        select x.id, sum(x.step) over (partition by x.fair_key order by array_position(v_ids, x.id) nulls first) as turn
+          from (select f.id, f.fair_key, f.step from free f
+                 union all
+                select null, l.fair_key, greatest(l.turn, v_next) from lasts l) x)
+    update {schema}.gated g set turn = d.turn from dealt d
+     where g.job_id = d.id and g.gate = p_gate and g.due_at <= p_now;
+    get diagnostics v_dealt = row_count;
+    if v_dealt < cardinality(v_ids) or v_dealt = c_most then
+        insert into {schema}.gate_note (at, gate, key)
+        values (clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key);
+    end if;
+end
+$fn$;
+
+-- next_turn: the row of gated whose turn is next at a gate, except the jobs p_not; null if there is none. Internal.
+--
+-- The gates go through their jobs by due time, and call this where they meet one with a fair_key. So jobs with fair
+-- keys change places only with each other, and a job without one waits no longer than for the older jobs.
+create or replace function {schema}.next_turn(p_gate integer, p_key text, p_not bigint[]) returns {schema}.gated
+language plpgsql
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_sort = off
+set jit = off
+as $fn$
+declare
+    v_next {schema}.gated;
+begin
+    select g.* into v_next from {schema}.gated g
+     where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+       and g.turn is not null and g.job_id <> all (p_not)
+     order by g.turn, g.job_id limit 1;
+    return v_next;
 end
 $fn$;

@@ -2,7 +2,8 @@
 --
 -- Returns  the ids that were put back. If an id is missing, the job was not dead or cancelled. If another job holds a
 --          unique_key now, this is an error (23505), and no job is put back.
--- Gates    The job has to pass its gates again, with its old id.
+-- Gates    The job has to pass its gates again, with its old id. If the job that holds its unique_key waits for this one,
+--          for its ordering_key or as its child, neither could ever run. Then this one comes back without the key.
 -- Rights   those of its owner. An operator needs only EXECUTE, and no right to change a table.
 create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -10,6 +11,14 @@ declare
     v_back  bigint[];
     v_gated bigint[];
 begin
+    update {schema}.dead_letter d set unique_key = null
+     where d.id = any (p_ids) and exists (
+           select from {schema}.job j
+             join {schema}.gated w on w.job_id = j.id and w.gate in ({parents_gate}, {order_gate})
+            where j.unique_key = d.unique_key
+              and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and g.ordering_hold
+                                                          and g.ordering_key = w.ordering_key)
+                   or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold')));
     with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
@@ -162,8 +171,9 @@ begin
            for update  -- a weaker lock is not enough: see 046_gate.sql
     loop
         if v_job.start_by is not null then  -- the deadline moves with the due time
-            v_left := v_job.start_by - coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id),
-                                                greatest(v_job.run_at, v_job.created_at));
+            -- A job of an earlier release has only start_by. If it waits for a need, it has no due time either.
+            v_left := coalesce(v_job.start_within, v_job.start_by - greatest(v_job.created_at, nullif(
+                coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id), v_job.run_at), {schema}.parked_at())));
             insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);
         end if;
         if v_job.gated then
@@ -175,7 +185,7 @@ begin
         v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;
         update {schema}.job j
            set run_at = case when v_was is null then v_at else j.run_at end,
-               start_by = case when v_job.start_by is not null then v_at + v_left end,
+               start_by = case when v_job.start_by is not null then least(v_at + v_left, {schema}.parked_at()) end,
                errors = {schema}.noted(j.errors, jsonb_build_object(
                    'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
          where j.id = v_job.id;

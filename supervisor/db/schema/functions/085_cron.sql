@@ -5,6 +5,8 @@
 --                  another next_at.
 -- Clock            Only the database's clock counts. Supervisors compute ticks from it.
 -- Ticks            Supervisors compute them. Here expressions and time zones are only checked (cron_problem).
+--                  A command that changes the ticks stores its time in plan_from. So the first tick after it counts,
+--                  even if no supervisor runs before that tick.
 -- Rights           Functions for operators run with the rights of their owner, as retry_job does.
 
 -- cron_problem: describe what is wrong with a cron expression; null if nothing is found. Internal.
@@ -143,6 +145,7 @@ begin
                priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
                unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, retired_at = null, updated_at = v_now,
                revision = s.revision + 1,
+               plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from end,
                next_at = case when coalesce(s.set_cron, s.cron) = coalesce(s.set_cron, excluded.cron)
                                and coalesce(s.set_tz, s.tz) = coalesce(s.set_tz, excluded.tz) then s.next_at end
          where s.added_at is null  -- the name belongs to the application
@@ -171,7 +174,8 @@ returns boolean
 language plpgsql as $fn$
 begin
     update {schema}.schedule s
-       set next_at = coalesce(s.next_at, p_next_at), problem = p_problem, updated_at = clock_timestamp()
+       set next_at = coalesce(s.next_at, p_next_at), problem = p_problem, updated_at = clock_timestamp(),
+           plan_from = case when p_next_at is null then s.plan_from end
      where s.name = p_name and s.revision = p_revision and (s.next_at is null or p_problem is not null)
        and (s.next_at is null and p_next_at is not null or s.problem is distinct from p_problem);
     return found;
@@ -294,7 +298,8 @@ declare
     v_row {schema}.schedule := {schema}.check_schedule(resume_schedule.name, null);
 begin
     update {schema}.schedule s
-       set paused_at = null, paused_by = null, next_at = null, revision = s.revision + 1, updated_at = clock_timestamp()
+       set paused_at = null, paused_by = null, next_at = null, plan_from = clock_timestamp(),
+           revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name and s.paused_at is not null;
     return found;
 end
@@ -341,6 +346,7 @@ begin
        set set_cron = coalesce(set_schedule.cron, s.set_cron), set_tz = coalesce(set_schedule.tz, s.set_tz),
            set_missed = coalesce(set_schedule.missed, s.set_missed), set_at = clock_timestamp(), set_by = set_schedule.by,
            next_at = case when set_schedule.cron is null and set_schedule.tz is null then s.next_at end,
+           plan_from = case when set_schedule.cron is null and set_schedule.tz is null then s.plan_from else clock_timestamp() end,
            problem = null, revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name;
 end
@@ -358,6 +364,7 @@ begin
     update {schema}.schedule s
        set set_cron = null, set_tz = null, set_missed = null, set_at = null, set_by = null, problem = null,
            next_at = case when s.set_cron is null and s.set_tz is null then s.next_at end,
+           plan_from = case when s.set_cron is null and s.set_tz is null then s.plan_from else clock_timestamp() end,
            revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name and s.set_at is not null;
     return found;
@@ -440,16 +447,18 @@ begin
         raise exception '%', v_problem using errcode = '22023';
     end if;
     insert into {schema}.schedule as s (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes, unique_key, payload,
-                                        options, added_at)
+                                        options, added_at, plan_from)
     values (add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
             coalesce(o.queue, 'default'), coalesce(o.priority, 0), coalesce(o.max_attempts, 20), coalesce(o.max_crashes, 3),
-            add_schedule.options ->> 'unique_key', add_schedule.payload, jsonb_strip_nulls(add_schedule.options), clock_timestamp())
+            add_schedule.options ->> 'unique_key', add_schedule.payload, jsonb_strip_nulls(add_schedule.options), clock_timestamp(),
+            clock_timestamp())
         on conflict (name) do update
        set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
            priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
            unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, problem = null,
            updated_at = clock_timestamp(), revision = s.revision + 1,
-           next_at = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.next_at end
+           next_at = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.next_at end,
+           plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from else excluded.plan_from end
      where s.added_at is not null
     returning s.revision = 1 into v_new;
     if not found then
