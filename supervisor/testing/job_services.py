@@ -16,7 +16,7 @@ import math
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -202,7 +202,7 @@ class OnConnection(InTest):
     async def connection(self) -> AsyncIterator[Any]:
         """Lend the caller's connection to an `async def` handler, whose transaction is a savepoint there."""
         async with self._turn():
-            with psycopg.lent(await self._driver(), is_async=True) as conn:
+            with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 yield conn
             await self._kept(_nothing())
 
@@ -268,6 +268,35 @@ class OnConnection(InTest):
 
 
 _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)
+
+
+@contextmanager
+def _cancelled_once(conn: Any) -> Iterator[None]:
+    """Let only the first cancellation of a task reach a statement on *conn*.
+
+    A second one would interrupt psycopg while it cancels the statement, and close the connection. A worker would take
+    another one from its pool, but a test has only this one.
+    """
+    before, wait = vars(conn).get("wait"), conn.wait
+
+    async def shielded(*args: Any, **options: Any) -> Any:
+        statement = asyncio.Task(wait(*args, **options))  # past the task factory: it is no branch
+        try:
+            return await asyncio.shield(statement)
+        except asyncio.CancelledError:
+            statement.cancel()
+            while not statement.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([statement])
+            raise
+
+    conn.wait = shielded
+    try:
+        yield
+    finally:
+        del conn.wait
+        if before is not None:
+            conn.wait = before
 
 
 def _nothing() -> Operation[None]:

@@ -16,6 +16,11 @@ DAY = 86_400
 _kinds = count()
 
 
+def turned(job, first, second):
+    """*first* in the job's first run, *second* in later ones."""
+    return first if job.token == 1 else second
+
+
 class Stage:
     def __init__(self, conn):
         self.conn = conn

@@ -15,16 +15,11 @@ from supervisor.testing import run_async
 from supervisor.worker.durable import branches
 from supervisor.worker.durable.rest import BranchStates
 from tests.db.shared import shares_db
-from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 from tests.support.waiting import wait_until
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
-
-
-def turned(job, first, second):
-    """*first* in the job's first run, *second* in later ones."""
-    return first if job.token == 1 else second
 
 
 @pytest.mark.parametrize("how", ["gather", "group"])
@@ -587,24 +582,6 @@ def test_a_wait_beside_a_step_that_never_works_does_not_renew_the_attempts(stage
     assert len(stage.effects) == 6
 
 
-def test_branches_at_a_semaphore_that_share_a_made_name_without_arguments_stop_the_job(stage):
-    async def bill(job: Job):
-        room = asyncio.Semaphore(1)
-
-        async def one(who, seconds):
-            await asyncio.sleep(seconds)
-            async with room:
-                async with job.step_transaction(f"book {job.id}") as conn:
-                    await conn.execute("select")
-                    stage.do("book", who)
-                await job.sleep("rest", DAY)
-
-        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
-
-    assert "waits for its turn" in stage.play(bill).error("step")
-    assert stage.effects == ["book ann"]
-
-
 def test_a_thread_that_starts_another_one_is_not_interrupted(stage, monkeypatch):
     """Python 3.11 may give its error to the new thread, and then the work of that one never ends."""
 
@@ -624,23 +601,3 @@ def test_a_thread_that_starts_another_one_is_not_interrupted(stage, monkeypatch)
 
     found = []
     assert (stage.play(order).status, found) == ("done", [None])
-
-
-def test_branches_at_a_semaphore_whose_items_look_alike_stop_the_job(stage):
-    class Customer:
-        def __init__(self, name):
-            self._name = name
-
-    async def bill(job: Job):
-        room = asyncio.Semaphore(1)
-
-        async def one(who, seconds):
-            await asyncio.sleep(seconds)
-            async with room:
-                await job.step("charge", lambda customer: stage.do(customer._name), Customer(who))
-                await job.sleep("rest", DAY)
-
-        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
-
-    assert "waits for its turn" in stage.play(bill).error("step")
-    assert stage.effects == ["ann"]

@@ -17,7 +17,7 @@ import asyncio
 import os
 import sysconfig
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Executor, Future
 from functools import lru_cache
 from hashlib import blake2b
@@ -29,11 +29,13 @@ from supervisor.model.job import Job
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call, Timer
     from supervisor.worker.durable.conductor import Conductor
+    from supervisor.worker.durable.earlier import EarlierRuns
 
 STRANGER: Final = "/?"
 """In the name of a branch that was not started in a way that watch.py notices."""
 
 _LONGEST_NAME: Final = 120
+_MOST_EARLY: Final = 1000
 _LIBRARIES: Final = (
     *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
     str(Path(__file__).parents[2]) + os.sep,
@@ -58,6 +60,27 @@ def here() -> asyncio.Task[Any] | int:
     """The caller's key in `running`."""
     loop = asyncio._get_running_loop()
     return (loop and asyncio.current_task(loop)) or threading.get_ident()
+
+
+def outside_of_steps(thread: int | None = None) -> Branch | None:
+    """The branch that the caller is in, or that of its *thread*, unless it is in a step."""
+    branch = running.get(thread or here()) if running else None
+    return None if branch is None or branch.call is not None or branch.tree.over else branch
+
+
+def upwards(branch: Branch | None) -> Iterator[Branch]:
+    """*branch*, its parent, and so on up to the handler."""
+    while branch is not None:
+        yield branch
+        branch = branch.parent
+
+
+def lineages_of(name: str) -> Iterator[str]:
+    """The *name* of a branch, that of its parent, and so on up to the handler."""
+    yield name
+    while name:
+        name = name.rpartition("/")[0]
+        yield name
 
 
 class Alarm(NamedTuple):
@@ -104,8 +127,10 @@ class Branch:
     """The call in which it waits, or whose function it runs."""
     durable = False
     """Whether it, or a branch that it has started, has asked for a step or a wait."""
-    strayed = False
-    """Whether it has awaited something unknown to the journal, since it last got an answer from there."""
+    error: BaseException | None = None
+    """What its task has raised."""
+    joins: frozenset[object] = frozenset()
+    """The callbacks by which others have got that error. Tasks of one gather or task group share theirs."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
     knows_job = False
@@ -160,6 +185,10 @@ class Tree:
     root_key: asyncio.Task[Any] | int | None = None
     """The task or the thread of the handler, once that has begun."""
     conductor: Conductor | None = None
+    earlier: EarlierRuns | None = None
+    """None in the first run of a job."""
+    early: tuple[Branch | Timer, ...] = ()
+    """The branches that have ended, and the time limits that have fired, while there was no conductor."""
     moves = 0
     """Grows whenever a branch begins, goes on or ends."""
     strayed = False
@@ -211,6 +240,11 @@ class Tree:
             self._spare[branch.lineage.name] = branch.lineage
         self.others.pop(branch, None)
         branch.ended_at = self.moves = self.moves + 1
+
+    def happened_early(self, what: Branch | Timer) -> None:
+        """Add *what* to `early`, if there is room."""
+        if len(self.early) < _MOST_EARLY:
+            self.early += (what,)
 
     @property
     def alone(self) -> bool:

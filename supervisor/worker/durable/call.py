@@ -62,8 +62,6 @@ class Call:
     coroutine_id = 0
     in_series = False
     """Whether a library has made it for `branch` (series.py)."""
-    stray = False
-    """For the end of a branch: whether another run might get there sooner or later."""
 
     # For the next note about it:
     ran_s: float | None = None
@@ -192,11 +190,18 @@ class Timer(Call):
     def passed(self) -> None:
         """The time has passed. In a durable run, the conductor fires it when it is its turn."""
         tree = self.branch.tree
-        if tree.conductor is None or tree.over or tree.conductor.run.finished:
+        if tree.earlier is not None and tree.earlier.unknown:
+            tree.earlier.begin_to_look().add_done_callback(self._looked, context=self._context)
+        elif tree.conductor is None or tree.over or tree.conductor.run.finished:
             tree.timers.pop(self, None)
+            tree.happened_early(self)
             self._fire()
         else:
             tree.conductor.poke()
+
+    def _looked(self, _: object) -> None:
+        if self in self.branch.tree.timers:
+            self.passed()
 
     def fire(self) -> None:
         """Do what asyncio wants done when the time has passed."""
@@ -209,6 +214,14 @@ class Timer(Call):
         tree = self.branch.tree
         if tree.timers.pop(self, self) is self and tree.conductor is not None:
             tree.conductor.cancel(self)
+
+
+class BranchEnd(Call):
+    """The end of a branch. Its parent may see which of several came first."""
+
+    def __init__(self, branch: Branch) -> None:
+        super().__init__(branch, BRANCH_END, "branch")
+        self.turn, self.receiver = 1, branch
 
 
 def label_of(step: StoredStep) -> str:

@@ -28,8 +28,9 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable.call import BRANCH_END, CANCELLED, Call, Timer, Unsure
+from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
+from supervisor.worker.durable.locks import AtLock
 from supervisor.worker.durable.notes import Notes
 from supervisor.worker.durable.origin import code_of
 from supervisor.worker.durable.patience import Patience
@@ -41,7 +42,7 @@ from supervisor.worker.durable.waits import Waits
 
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
-    from supervisor.worker.durable.branches import Branch, Tree
+    from supervisor.worker.durable.branches import Tree
     from supervisor.worker.run import Run
 
 T = TypeVar("T")
@@ -100,6 +101,9 @@ class Conductor:
         self.loaded = True
         assert self.run.calls is not None
         self.run.calls.replayed = bool(steps)
+        early, self.tree.early = self.tree.early, ()
+        for one in () if steps else early:
+            self._place(one if isinstance(one, Timer) else BranchEnd(one))
 
     # ---- what branches call
 
@@ -130,7 +134,7 @@ class Conductor:
                 return call.delivered
             if call.waits or call.find_after is not None or journal.wanted is not None:
                 return False
-            if self.store.draining() or not self.store.holds():
+            if self.store.draining() or not self.store.holds() or not self.notes.empty:
                 return False
             self._number(call)
         except (Unsure, InvalidStep) as error:
@@ -183,22 +187,22 @@ class Conductor:
         call.cancelled_at = self._clock  # nothing more is stored about it
         await self._turn(call)
 
-    def orders_end_of(self, branch: Branch) -> bool:
-        """Whether the journal has to say when *branch* ends: another run might get there sooner or later."""
-        if not branch.own or branch.serves or self.halted is not None or self.tree.over or self.run.finished:
-            return False
-        if branch.task is None:
-            return branch.durable
-        return branch.strayed or not self.loaded or self.journal.has_end_of(branch)
+    @property
+    def orders(self) -> bool:
+        """Whether the order of events still matters."""
+        return self.halted is None and not self.tree.over and not self.run.finished
 
-    async def branch_ends(self, branch: Branch) -> None:
-        """Return when it is the turn of *branch* to end."""
-        call = Call(branch, BRANCH_END, "branch")
-        call.turn, call.receiver, call.stray = 1, branch, branch.task is None or branch.strayed
+    @property
+    def orders_locks(self) -> bool:
+        """Whether a branch has to wait for its turn in front of a lock."""
+        return self.orders and (not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks))
+
+    async def in_turn(self, call: BranchEnd | AtLock) -> None:
+        """Return when it is the turn of a branch to end, or to pass a lock."""
         try:
             await self.ask(call)
         finally:
-            branch.call = None
+            call.branch.call = None
 
     async def _turn(self, *calls: Call) -> Call:
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
@@ -229,7 +233,9 @@ class Conductor:
         if self.loaded:
             self.waits.discard(call)
         step = call.step
-        if step is None or call.kind == "branch":
+        if isinstance(call, AtLock):
+            self.pending.at_locks.discard(call)
+        elif step is None or call.kind == "branch":
             pass
         elif self.unwinding.begun or self.run.stop_reason is not None:  # the handler has not cancelled it
             if call.ran_s is not None:
@@ -312,13 +318,14 @@ class Conductor:
         if not self.loaded:
             self._open(await self.store.load(self.run))
             return True
-        if self._look_up():
-            return True
+        self._look_up()
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
             if self.patience.is_too_soon(call):
                 return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
+            return await self.hand(call)
+        if pending.at_locks and (call := pending.at_locks.take_due(self.journal)) is not None:
             return await self.hand(call)
         return await (self.go_on() if self.journal.wanted is None else self._stuck.act())
 
@@ -342,7 +349,7 @@ class Conductor:
         self.unseen += [*late, *pending.fresh]
         pending.ended = []
         pending.fresh.clear()
-        if self.notes:
+        if self.notes or not (self.notes.empty or isinstance(why, Closed)):
             await self.notes.flush()
             return True
         if self.unwinding.is_needed and (not self.running or self.cut or self.run.stop_reason is not None):
@@ -351,26 +358,22 @@ class Conductor:
             self.unwinding.free_threads()
         return False
 
-    def _look_up(self) -> bool:
-        """Find the stored steps of the calls that have come. True if a branch has only waited for this, and ends."""
-        pending, timers, ends = self.pending, self.tree.timers, False
+    def _look_up(self) -> None:
+        """Find the stored steps of the calls that have come."""
+        pending, timers = self.pending, self.tree.timers
         asked, pending.asked = [*timers, *pending.asked], []
         timers.clear()
         for call in asked:
             if call.cancelled_at is not None:
                 continue
-            if call.step is not None or self.journal.claim(call):
+            if isinstance(call, AtLock):
+                pending.at_locks.add(call)
+            elif call.step is not None or self.journal.claim(call):
                 pending.sort(call, self.journal)
             elif isinstance(call, Timer):
                 self.waits.add(call)
-            elif call.kind != "branch":
-                pending.loose.append(call)
-            elif call.stray:
-                pending.ended.append(call)
             else:
-                self.deliver(call)
-                ends = True
-        return ends
+                (pending.loose if call.is_action else pending.ended).append(call)
 
     # ---- outcomes
 
@@ -385,7 +388,7 @@ class Conductor:
             call.fire()
             return
         assert call.receiver is not None
-        call.receiver.strayed, call.receiver.call = False, None
+        call.receiver.call = None
         for rival in call.rivals:
             if rival is not call:
                 self.cancel(rival)
@@ -393,21 +396,17 @@ class Conductor:
             call.future.set_result(call)
 
     async def hand(self, call: Call) -> bool:
-        """Deliver *call*. A thread gets the time to end."""
+        """Deliver *call*. A thread gets the time to end, or to take its lock."""
         self.deliver(call)
         if call.kind == "branch" and call.branch.task is None:
-            await self.patience.thread_ended(call.branch)
+            await (self.patience.thread_passed(call) if isinstance(call, AtLock) else self.patience.thread_ended(call))
         return True
 
     async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:
         """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
         ended = [call for call in ended if call.cancelled_at is None]
         for call in ended:
-            if call.step is None:
-                self.journal.begin(call)
-                call.ends("done", None, 0.0)
-            self.journal.see(call)
-            self.notes.add(call)
+            self._place(call)
         self.pending.fresh += ended
         if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
             await self.notes.flush()
@@ -416,6 +415,13 @@ class Conductor:
                 self.running.add(call)
                 call.future.set_result(call)
         return bool(ended or starting)
+
+    def _place(self, call: Call) -> None:
+        if call.step is None:
+            self.journal.begin(call)
+            call.ends("failed" if isinstance(call, Timer) else "done", None, 0.0)
+        self.journal.see(call)
+        self.notes.add(call)
 
     # ---- a run that has caught up
 

@@ -25,6 +25,7 @@ from supervisor.model.outcome import Cancel, Outcome, is_failure
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import Call, Timer
 from supervisor.worker.durable.conductor import Closed, Conductor
 from supervisor.worker.durable.origin import FORGOTTEN
@@ -151,9 +152,12 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     timers = [call for call in failed if isinstance(call, Timer)]
     if timers and any(type(one) is TimeoutError and all(one is not call.error for call in raised) for one in chain):
         raised.append(timers[-1])
+    # If the handler raises an error of its own, any of those that it has got may be the cause.
+    joins = {join for call in raised for branch in upwards(call.receiver) for join in branch.joins}
+    causes = [call for call in failed if not raised or call in raised or not _is_caught(call, joins)]
     marks = {
         call: "retry" if _has_waited(conductor, call) else "next"
-        for call in failed
+        for call in causes
         if not _acted_on(call, by_parents=call not in raised)
     }
     if raised and not any(call in marks for call in raised):
@@ -165,6 +169,26 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
         if call.stored.again is None and (last or (first is not None and at >= first)):
             marks[call] = "next"
     return marks
+
+
+def _is_caught(call: Call, joins: set[object]) -> bool:
+    """Whether a branch has caught the error of *call*, which is not the one that has ended the attempt.
+
+    Args:
+        joins: The gathers and task groups which that one has passed. They drop or keep the errors of other tasks.
+    """
+    if call.in_series:
+        return False
+    for branch in upwards(call.receiver):
+        if branch.error is None:
+            return True
+        if not isinstance(call, Timer) and not any(
+            one is call.error for one in with_causes(branch.error, _context_or_cause, members=True)
+        ):
+            return True
+        if not branch.joins or branch.joins & joins:
+            return False
+    return True
 
 
 def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:

@@ -17,13 +17,13 @@ from __future__ import annotations
 import heapq
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import pairwise
 
 from supervisor.db.queries.steps import StoredStep, step_of
-from supervisor.worker.durable.branches import Branch, Tree
-from supervisor.worker.durable.call import BRANCH_END, CANCELLED, TIMER, Call, Unsure, label_of
+from supervisor.worker.durable.branches import Tree, lineages_of, upwards
+from supervisor.worker.durable.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
 from supervisor.worker.durable.origin import FORGOTTEN, Origin, is_blank, is_partial, likeness, tell_apart
 from supervisor.worker.durable.rest import BranchStates
@@ -32,13 +32,15 @@ from supervisor.worker.durable.rest import BranchStates
 class Entry:
     """A stored step that has an origin."""
 
-    __slots__ = ("open", "origin", "step")
+    __slots__ = ("open", "origin", "passed", "step")
 
     def __init__(self, step: StoredStep, origin: Origin) -> None:
         self.step = step
         self.origin = origin
         self.open = True
         """Whether no call has taken it."""
+        self.passed = False
+        """Whether this run did not come to it in its turn."""
 
     @property
     def had_effect(self) -> bool:
@@ -72,6 +74,8 @@ class Journal:
         self._by_origin = {(one.origin.branch, one.step.name, one.origin.turn): one for one in self._entries}
         self._first = 0  # no entry before this one is waited for
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
+        self.out_of_turn = False
+        """Whether branches have passed a lock in another order than in earlier runs."""
         self._due: list[tuple[int, int, Call]] = []
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
         self._displacing: set[tuple[str, str]] = set()
@@ -94,7 +98,11 @@ class Journal:
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
         fitting = [one for one in named if one is own or self._may_have(one, entry)]
-        best = max(fitting, key=lambda one: (likeness(one.digest, origin.digest), one is own), default=None)
+        best = max(
+            fitting,
+            key=lambda one: (likeness(one.digest, origin.digest), one is own, _kinship(one, origin)),
+            default=None,
+        )
         if best is None:
             return False
         if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
@@ -107,6 +115,21 @@ class Journal:
         if best is not own:
             self._exchange(best, origin, loose)
         return self._take(best, entry)
+
+    def swapped(self, loose: list[Call], entry: Entry) -> Call | None:
+        """A call whose turn has not come, and whose branch may have the item of *entry*.
+
+        If the items of a pool begin with a call that does not show them, their workers take each other's stored steps.
+        """
+        origin, holder = entry.origin, BranchStates(self._tree).leading_to(entry.origin.branch)
+        if holder is None or holder is self._tree.root:
+            return None
+        if _tells(origin.digest) and any(one.name == entry.step.name and one.digest == origin.digest for one in loose):
+            return None
+        used = {name for branch in upwards(holder) if branch.parent is not None for name in branch.lineage.uses}
+        due = [one for _, _, one in sorted(self._due) if one.cancelled_at is None and not one.delivered]
+        alike = [one for one in due if one.is_action and one.name in used and not _tells(one.digest)]
+        return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
         """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
@@ -158,15 +181,19 @@ class Journal:
         """How many branches have used each name."""
         return Counter(name for name, _ in {(one.step.name, one.origin.branch) for one in self._entries})
 
-    def has_end_of(self, branch: Branch) -> bool:
-        """Whether it is stored when *branch* ended."""
-        return (branch.lineage.name, BRANCH_END, 1) in self._by_origin
-
     def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
         """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
-        return self._users[call.name] == 1 and all(one.lineage is call.lineage for one in named)
+        if self._users[call.name] > 1 or any(one.lineage is not call.lineage for one in named):
+            return False
+        return self._tree.alone or not BranchStates(self._tree).others_have_literal(call.branch, call.name)
 
     def _displace(self, call: Call, entry: Entry) -> bool:
+        if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
+            raise Unsure(
+                entry.step,
+                "its arguments have changed, after branches have passed a lock in another order than before. Use a "
+                "`threading.Semaphore` or a lock of asyncio, whose order later runs keep",
+            )
         self._displaced.add((call.name, entry.origin.digest))
         self._displacing.add((call.name, call.digest))
         if (call.name, entry.origin.digest) in self._displacing or (call.name, call.digest) in self._displaced:
@@ -187,7 +214,8 @@ class Journal:
 
     def _take(self, call: Call, entry: Entry) -> bool:
         entry.open = False
-        return self._give(call, entry.step)
+        late = entry.passed and call.kind == "branch"  # as after a retry of its last step: it gets a new place
+        return self._give(call, entry.step._replace(seen=None) if late else entry.step)
 
     def _give(self, call: Call, step: StoredStep) -> bool:
         if step.kind != call.kind:
@@ -226,13 +254,19 @@ class Journal:
             self._first += 1
         return entries[self._first] if self._first < len(entries) else None
 
+    def to_come(self) -> Iterator[Entry]:
+        """`wanted`, and the other stored steps that this run is still to ask for."""
+        entries = self._entries
+        return (entries[index] for index in range(self._first, len(entries)) if entries[index].open)
+
     def first_left_out(self) -> StoredStep | None:
         """The first step with an effect that this run has not asked for."""
-        left = (one for one in self._entries[self._first :] if one.open and one.had_effect)
+        left = (one for one in self.to_come() if one.had_effect)
         return next((one.step for one in left if one.step.seen != CANCELLED), None)
 
     def pass_over(self) -> None:
         """Wait no longer for `wanted`. A call may still take it."""
+        self._entries[self._first].passed = True
         self._first += 1
 
     def next_count(self) -> int:
@@ -244,6 +278,8 @@ class Journal:
         """Give the outcome of *call* the next place in the order in which the handler sees outcomes."""
         step = call.stored
         again = None if step.again == "next" else step.again
+        if call.kind == "branch":
+            step = step._replace(place=self.next_count())
         call.step = step_of(*step[:8], self.next_count(), again)
 
     def line_up(self, call: Call) -> None:
@@ -262,8 +298,8 @@ class Journal:
     def next_end(self) -> Call | None:
         """The first end of a branch that waits for its turn.
 
-        An end is stored only in a run in which its branch has awaited something else. So its place may be after steps
-        that follow from it.
+        If the workers of a pool got other items in the run that has stored it, its place may be after steps that follow
+        from it.
         """
         ends = (one for one in self._due if one[2].kind == "branch" and one[2].cancelled_at is None)
         return next((call for _, _, call in sorted(ends) if not call.delivered), None)
@@ -290,6 +326,16 @@ class Journal:
 
 def _arguments(name: str, digest: str) -> tuple[str, str]:
     return name, digest.partition(".")[0]
+
+
+def _tells(digest: str) -> bool:
+    """Whether calls for different items would have different digests."""
+    return not (is_blank(digest) or is_partial(digest))
+
+
+def _kinship(call: Call, origin: Origin) -> int:
+    """How many ancestors the branch of *call* shares with that of *origin*."""
+    return len(set(lineages_of(call.lineage.name)).intersection(lineages_of(origin.branch)))
 
 
 def _reordered(step: StoredStep) -> Unsure:

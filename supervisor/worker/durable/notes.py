@@ -16,20 +16,27 @@ if TYPE_CHECKING:
 
 
 class Notes:
-    """The calls whose `step` differs from what is stored."""
+    """The calls whose `step` differs from what is stored. True if one of them cannot wait."""
 
     def __init__(self, run: Run, store: Store) -> None:
         self._run = run
         self._store = store
         self._calls: dict[Call, None] = {}
+        self._urgent = False
 
     def __bool__(self) -> bool:
-        return bool(self._calls)
+        return self._urgent
+
+    @property
+    def empty(self) -> bool:
+        """Whether all is stored."""
+        return not self._calls
 
     def add(self, call: Call) -> None:
-        """Store *call* with the next `flush`."""
+        """Store *call* with the next `flush`. One that only orders events can wait until a step follows from it."""
         call.has_row = True
         self._calls[call] = None
+        self._urgent = self._urgent or call.is_action or call.cancelled_at is not None
 
     def of(self, call: Call) -> StepNote:
         """The note about *call*. The end of a try is in one note only."""
@@ -41,6 +48,6 @@ class Notes:
 
     async def flush(self) -> None:
         """Store them all in one transaction. Raises as `Store.store` does."""
-        calls, self._calls = self._calls, {}
+        calls, self._calls, self._urgent = self._calls, {}, False
         if calls and not self._run.finished:
             await self._store.store(self._run, [self.of(call) for call in calls])

@@ -17,10 +17,11 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable.branches import Alarm, Branch, Tree
+from supervisor.worker.durable.branches import Alarm, Tree
 from supervisor.worker.durable.rest import BranchStates
 
 if TYPE_CHECKING:
+    from supervisor.worker.durable.branches import Branch
     from supervisor.worker.durable.call import Call
     from supervisor.worker.run import Run
 
@@ -78,9 +79,15 @@ class Patience:
             if quiet >= (_TURNS if tree.others or tree.root.task else 1):
                 return
 
-    async def thread_ended(self, branch: Branch) -> None:
-        """Let the thread *branch* end, and let its parent notice that, before another one ends."""
+    async def thread_passed(self, call: Call) -> None:
+        """Let the thread of *call* take its lock, or begin to wait for it, before another one does."""
         until = time.monotonic() + _THREAD_S
+        while time.monotonic() < until and BranchStates(self._tree).goes_to_lock(call.branch):  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+
+    async def thread_ended(self, call: Call) -> None:
+        """Let the thread of *call* end, and let its parent notice that, before another one ends."""
+        until, branch = time.monotonic() + _THREAD_S, call.branch
         parent = branch.parent
         while time.monotonic() < until:
             await asyncio.sleep(0.001)
@@ -105,11 +112,12 @@ class Patience:
             branch = branch.parent
         return False
 
-    def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
+    def all_rest(self, *, sleeps: bool = True, timers: bool = True, locks: bool = True) -> bool:
         """Whether all branches rest, apart from those that are given up.
 
         Args:
             sleeps, timers: Whether to wait for these, if they were set when the journal last moved.
+            locks: Whether to wait long for a thread at a `threading.Lock`. Another job may hold that.
         """
         now = time.monotonic()
         self._alarms = [one for one in (self._tree.alarms if self._alarms is None else self._alarms) if one.is_set(now)]
@@ -118,6 +126,8 @@ class Patience:
             return False
         states, since = BranchStates(self._tree), max(self._since, self._rang)
         for branch in states.busy():
+            if not locks and now - since > _THREAD_S and states.at_plain_lock(branch):
+                continue
             if now - since < min(SHORT_S, (self._run.deadline - since) / 2):
                 return False
             self._warn(states, branch)

@@ -9,6 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from supervisor.worker.durable.call import CANCELLED, Call
+from supervisor.worker.durable.locks import Queue
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.journal import Journal
@@ -32,12 +33,13 @@ class Pending:
         """With an outcome that has no place in the order yet."""
         self.fresh: deque[Call] = deque()
         """With an outcome that has got its place in this run."""
+        self.at_locks = Queue()
         self.stale = False
         """Whether some of them were cancelled since `tidy`."""
 
     def __bool__(self) -> bool:
-        return bool(
-            self.asked or self.loose or self.ready or self.tentative or self.dropped or self.ended or self.fresh
+        return any(
+            (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.at_locks)
         )
 
     def sort(self, call: Call, journal: Journal) -> None:

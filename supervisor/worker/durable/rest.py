@@ -13,6 +13,7 @@ Elsewhere: what follows when all branches rest (conductor.py).
 from __future__ import annotations
 
 import asyncio
+import dis
 import gc
 import inspect
 import sys
@@ -20,15 +21,17 @@ import threading
 import traceback
 from collections import Counter
 from collections.abc import Iterator
-from functools import cached_property
-from itertools import pairwise
-from types import AsyncGeneratorType, FrameType, FunctionType, MethodType
+from functools import cached_property, lru_cache
+from itertools import pairwise, takewhile
+from types import AsyncGeneratorType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
-from supervisor.worker.durable.branches import Branch, Tree, is_library
+from supervisor.worker.durable.branches import Branch, Tree, is_library, lineages_of
 
+_LOCKS: Final = "supervisor.worker.durable.locks"
 _MEETINGS: Final = {
     "asyncio.locks": ("",),
+    _LOCKS: ("",),
     "asyncio.queues": ("",),
     "asyncio.taskgroups": ("",),
     "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),
@@ -85,24 +88,43 @@ class BranchStates:
             return None
         return (frame.f_locals["self"], frame.f_locals["waiter"]) if frame.f_code.co_name == "wait" else None
 
+    def leading_to(self, name: str) -> Branch | None:
+        """The branch *name*, or else the one that is to start it."""
+        return next(filter(None, map(self._tree.holder, lineages_of(name))), None)
+
     def queued(self, name: str, *, for_items: bool = True) -> bool:
         """Whether the branch *name*, or the one that is to start it, waits for its turn at a lock or a pool.
 
         Args:
             for_items: Whether waiting at a queue counts too.
         """
-        while (branch := self._tree.holder(name)) is None and name:
-            name = name.rpartition("/")[0]
+        branch = self.leading_to(name)
         if branch is None or branch.call is not None:
             return False
         if branch.pool is not None and branch.thread is None:
             return True
         places = (*_TURNS, "Queue.get") if for_items else _TURNS
-        return any(frame.f_code.co_qualname in places for frame in self._stack(branch)[-3:])
+        return self.at_plain_lock(branch) or any(one.f_code.co_qualname in places for one in self._stack(branch)[-3:])
+
+    def at_plain_lock(self, branch: Branch) -> bool:
+        """Whether the thread *branch* seems to wait for a `threading.Lock`. That has no frame, and names no owner."""
+        frame = self._frames.get(branch.thread or 0) if branch.task is None and branch.call is None else None
+        if frame is None or is_library(frame.f_globals, self._tree.package):
+            return False
+        return frame.f_lasti in _lock_calls(frame.f_code)
+
+    def goes_to_lock(self, branch: Branch) -> bool:
+        """Whether the thread *branch* has asked for a lock, and neither has it nor waits for it yet."""
+        wrapped = any(one.f_globals.get("__name__") == _LOCKS for one in self._stack(branch))
+        return wrapped and not self.rests(branch)
 
     def has_literal(self, branch: Branch, text: str) -> bool:
         """Whether *text* stands as it is in the code that *branch* runs. Then it was not made from an item."""
         return any(text in frame.f_code.co_consts for frame in self._stack(branch))
+
+    def others_have_literal(self, branch: Branch, text: str) -> bool:
+        """Whether `has_literal` holds for a branch beside *branch*."""
+        return any(one.own and one is not branch and self.has_literal(one, text) for one in self._all)
 
     def sleeps(self, branch: Branch) -> bool:
         """Whether *branch* may be asleep. A thread does not show that, because `time.sleep` has no frame."""
@@ -174,8 +196,11 @@ class BranchStates:
 
     @cached_property
     def _held(self) -> set[int]:
-        """The ids of the objects in whose `async with` block a branch is."""
-        return {id(one) for branch in self._all for link in _chain(branch.coroutine) for one in _entered(link)}
+        """The ids of the objects in whose `async with` block a branch is, or that one in a call may `release`."""
+        found = [one for branch in self._all for link in _chain(branch.coroutine) for one in _entered(link)]
+        frames = (frame for branch in self._all if branch.call is not None for frame in self._stack(branch))
+        found += [one for frame in frames if "release" in frame.f_code.co_names for one in frame.f_locals.values()]
+        return {id(getattr(one, "_lock", None) if type(one) is asyncio.Condition else one) for one in found}
 
     # ---- threads
 
@@ -212,6 +237,22 @@ def _is_meeting(frame: FrameType) -> bool:
     module = str(frame.f_globals.get("__name__"))
     starts = _MEETINGS.get(module) or _MEETINGS.get(module.partition(".")[0], ())
     return frame.f_code.co_qualname.startswith(starts)
+
+
+@lru_cache(256)
+def _lock_calls(code: CodeType) -> frozenset[int]:
+    """The offsets in *code* at which it enters a `with` block, or calls `acquire()`."""
+    steps = [one for one in dis.get_instructions(code) if one.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
+    found = {one.offset for one in steps if one.opname == "BEFORE_WITH"}
+    for index, one in enumerate(steps):
+        if one.opname == "LOAD_SPECIAL":  # since Python 3.14
+            loads = one.argrepr == "__enter__"
+        else:
+            loads = one.opname in ("LOAD_METHOD", "LOAD_ATTR") and one.argval == "acquire"
+        if loads:
+            calls = takewhile(lambda after: after.opname in ("PRECALL", "CALL"), steps[index + 1 : index + 3])
+            found.update(call.offset for call in calls)
+    return frozenset(found)
 
 
 def _entered(link: Any) -> Iterator[Any]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.worker.durable import ending
 from supervisor.worker.durable.branches import Tree, running
+from supervisor.worker.durable.earlier import EarlierRuns
 from supervisor.worker.durable.steps import WorkerSteps
 from supervisor.worker.durable.watch import follow, watch
 
@@ -35,6 +36,8 @@ class Root:
         self._offers = offers
         self._steps: WorkerSteps | None = None
         self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0])
+        if run.job.token > 1:
+            self._tree.earlier = EarlierRuns(run, self._tree, offers.steps, lambda: self.steps)
 
     @property
     def steps(self) -> WorkerSteps:
@@ -78,6 +81,8 @@ class Root:
         finally:
             tree.over, root.coroutine, root.task = True, None, None
             del running[task]
+            if tree.earlier is not None:
+                await tree.earlier.close()
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):

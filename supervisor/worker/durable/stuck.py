@@ -2,6 +2,8 @@
 
 The causes, in the order in which they are tried:
 
+    a branch waits in front of a lock (locks.py)                     it passes
+    workers of a pool have taken each other's waits                  they get their outcomes
     a call has that step's arguments, but another turn or branch    it takes the step
     the step only ordered events                                     it is passed over
     a branch that is about to end may lead there                     it ends
@@ -43,9 +45,13 @@ class Stuck:
         """Do the next thing for a run that has not caught up. False if its branches need more time."""
         of = self._of
         pending, journal = of.pending, of.journal
-        if not of.patience.all_rest(sleeps=not of.closing, timers=bool(pending.dropped)):
+        if not of.patience.all_rest(sleeps=not of.closing, timers=bool(pending.dropped), locks=False):
             # A time limit that no earlier run has reached fires only if the handler seems to hang.
             return of.patience.is_out and await of.order(await of.waits.over(timers_only=True))
+        if pending.at_locks:
+            return await of.hand(pending.at_locks.take_any(journal))
+        if (wanted := journal.wanted) is not None and (call := journal.swapped(pending.loose, wanted)) is not None:
+            return await of.hand(call)
         if self._match() or (wanted := journal.wanted) is None:
             return True
         if STRANGER in wanted.origin.branch and not of.patience.is_out:
@@ -60,6 +66,7 @@ class Stuck:
         queued = BranchStates(of.tree).queued(wanted.origin.branch)
         if not queued and (acted := await self._explain(wanted)) is not None:
             return acted
+        journal.out_of_turn = journal.out_of_turn or queued
         if (call := journal.next_due(any_=True)) is not None:
             return await of.hand(call)
         if journal.match_any(pending.loose):
@@ -73,7 +80,7 @@ class Stuck:
         while (wanted := journal.wanted) is not None and journal.match_loosely(pending.loose, wanted):
             matched = True
             pending.sort_loose(journal)
-            if journal.next_due() is not None:
+            if journal.next_due() is not None or (journal.wanted and journal.swapped(pending.loose, journal.wanted)):
                 break
         return matched
 

@@ -12,12 +12,12 @@ Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import Waiting
+from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.rest import BranchStates
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Unwinding:
     def cancel_all(self, why: BaseException) -> None:
         """End the branches. *why* is what the run ends with."""
         tree, first = self._tree, not self.begun
-        chosen = [tree.root, *list(tree.others)] if first else [one for late in self._late for one in _upwards(late)]
+        chosen = [tree.root, *list(tree.others)] if first else [one for late in self._late for one in upwards(late)]
         self.begun, self._late = True, []
         stopped = self._run.stop_reason is not None
         # When a run is stopped, its task is cancelled already. A second time would cut its cleaning up short.
@@ -107,9 +107,3 @@ def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
 def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:
     """What a call raises. Only a handler without branches gets the error itself, and only if that is about its step."""
     return why if alone and first and isinstance(why, InvalidStep | InDoubt) else Waiting()
-
-
-def _upwards(branch: Branch | None) -> Iterator[Branch]:
-    while branch is not None:
-        yield branch
-        branch = branch.parent

@@ -19,15 +19,17 @@ import contextvars
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
 from types import FrameType, coroutine
 from typing import Any, Final, TypeVar
 
+from supervisor.adapters.operation import drive_async
 from supervisor.model.steps import Waiting, inside_step
-from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, running
-from supervisor.worker.durable.call import Call, Timer
+from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, outside_of_steps, running
+from supervisor.worker.durable.call import BranchEnd, Call, Timer
+from supervisor.worker.durable.locks import watch_locks
 from supervisor.worker.durable.origin import mark_of
 
 T = TypeVar("T")
@@ -53,12 +55,6 @@ def watch(loop: asyncio.AbstractEventLoop | None) -> None:
         setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
 
 
-def _starting(thread: int | None = None) -> Branch | None:
-    """The branch that the caller is in, or that of its *thread*, unless it is in a step."""
-    branch = running.get(thread or here()) if running else None
-    return None if branch is None or branch.call is not None or branch.tree.over else branch
-
-
 def _by_application(branch: Branch) -> bool:
     """Whether the application's code has called the wrapper that calls this."""
     frame: FrameType | None = sys._getframe(2)
@@ -67,6 +63,12 @@ def _by_application(branch: Branch) -> bool:
     if frame is None or frame.f_globals is globals():  # the branch itself is a function of such a package
         return branch.own
     return not is_library(frame.f_globals, branch.tree.package)
+
+
+def _spawn(parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: str = "") -> Branch:
+    if own and parent.tree.earlier is not None:
+        watch_locks()
+    return parent.tree.spawn(parent, function, args, own=own, mark=mark)
 
 
 # ---- tasks
@@ -79,12 +81,13 @@ class _Tasks:
         self._before = before
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
-        parent = _starting()
+        parent = outside_of_steps()
         if parent is None or not asyncio.iscoroutine(coro):
             return self._make(loop, coro, options)
-        mark = mark_of(_arguments(coro)) if _in_any_order() else ""
-        branch = parent.tree.spawn(parent, coro, _arguments(coro), own=_by_application(parent), mark=mark)
-        branch.coroutine, branch.strayed = coro, bool(mark)
+        arguments = _arguments(coro)
+        mark = mark_of(arguments) if _in_any_order() else ""
+        branch = _spawn(parent, coro, arguments, own=_by_application(parent), mark=mark)
+        branch.coroutine = coro
         followed: Any = _as_branch(branch, coro)
         followed.__qualname__ = getattr(coro, "__qualname__", "branch")
         key = here()
@@ -116,9 +119,9 @@ def _in_any_order() -> bool:
     return False
 
 
-def _arguments(coro: Any) -> Iterator[object]:
-    if (frame := getattr(coro, "cr_frame", None)) is not None:
-        yield from frame.f_locals.values()
+def _arguments(coro: Any) -> list[object]:
+    frame = getattr(coro, "cr_frame", None)
+    return [] if frame is None else list(frame.f_locals.values())
 
 
 async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
@@ -127,8 +130,10 @@ async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
     try:
         try:
             value = await follow(branch, coro)
-        except Exception:
+        except Exception as error:
+            branch.error = error
             await _in_turn(branch)
+            branch.joins = frozenset(_joins(branch.task))
             raise
         await _in_turn(branch)
         return value
@@ -138,9 +143,20 @@ async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
 
 async def _in_turn(branch: Branch) -> None:
     """Let the task of *branch* end at the same point of the journal in each run."""
-    conductor = branch.tree.conductor
-    if conductor is not None and conductor.orders_end_of(branch):
-        await follow(branch, conductor.branch_ends(branch))
+    tree = branch.tree
+    if not branch.own or branch.serves or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
+        return  # a task that is only a step ends when that is delivered
+    if tree.earlier is not None and tree.earlier.unknown:
+        await tree.earlier.look()
+    if tree.conductor is None:
+        tree.happened_early(branch)
+    elif tree.conductor.orders:
+        await follow(branch, tree.conductor.in_turn(BranchEnd(branch)))
+
+
+def _joins(task: Any) -> list[object]:
+    """The callbacks of *task*, apart from `_task_ended`."""
+    return [one for one, _ in getattr(task, "_callbacks", None) or () if type(one) is not partial]
 
 
 def _task_ended(branch: Branch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
@@ -167,9 +183,8 @@ def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, 
             return value
         finally:
             sent = None  # an error would refer to this frame
-        if branch.call is None and not _are_tasks(awaits):
-            branch.strayed = True
-            tree.strayed = tree.strayed or awaits is not None
+        if not tree.strayed and branch.call is None and awaits is not None:
+            tree.strayed = not _are_tasks(awaits)
         try:
             go_on, sent = coro.send, (yield awaits)
         except GeneratorExit:
@@ -195,7 +210,7 @@ class _Timers:
         self._zero = zero
 
     def __call__(self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
-        branch = _starting()
+        branch = outside_of_steps()
         if branch is None or not _by_application(branch):
             return self._before(when, callback, *args, context=context)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
@@ -229,9 +244,9 @@ def _watch_threads() -> None:
             future.add_done_callback(step.branch.tree.threads.discard)
             return future
         # A plain handler may have an event loop of its own, whose tasks are no branches.
-        if (parent := _starting() or _starting(threading.get_ident())) is None:
+        if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
-        branch = parent.tree.spawn(parent, function, args, own=_by_application(parent))
+        branch = _spawn(parent, function, args, own=_by_application(parent))
         branch.pool = pool
         try:
             future = branch.work = submit(pool, _in_thread, branch, partial(function, *args, **options))
@@ -243,11 +258,11 @@ def _watch_threads() -> None:
 
     @wraps(start)
     def watched_start(thread: threading.Thread) -> None:
-        parent = _starting()
+        parent = outside_of_steps()
         # Threads that a library starts, such as those of a pool, serve other jobs too.
         if parent is None or is_library(_starter(sys._getframe(1)).f_globals, parent.tree.package):
             return start(thread)
-        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
+        branch = _spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
         thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
         try:
             return start(thread)
@@ -283,8 +298,8 @@ def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
     finally:
         try:
             conductor = branch.tree.conductor
-            if conductor is not None and conductor.orders_end_of(branch):
-                conductor.finish(conductor.branch_ends(branch))
+            if conductor is not None and conductor.orders and branch.durable and not branch.serves:
+                conductor.finish(conductor.in_turn(BranchEnd(branch)))
         finally:
             del running[key]
 

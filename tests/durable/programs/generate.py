@@ -4,7 +4,7 @@ import itertools
 import random
 from typing import NamedTuple
 
-from tests.durable.programs.tree import ALWAYS, Node, Program, is_defined
+from tests.durable.programs.tree import ALWAYS, Node, Program, is_defined, raises
 
 _LEAVES = {"step": 12, "transaction": 3, "sleep": 3, "wait": 2, "first": 1, "children": 0.6, "dawdle": 4, "again": 1}
 _NESTED = {"loop": 1.5, "if": 1, "try": 4, "together": 5, "pool": 1.5}
@@ -31,6 +31,11 @@ def generate(seed: int, number: int, *, previous: bool = False) -> Program:
     program = _Generator(random.Random(f"{seed} {number}"), previous).program()
     assert is_defined(program), (seed, number)
     return program
+
+
+def _joined(how, place, *blocks):
+    """Before Python 3.13, a task group that fails can swallow a cancellation, or keep a time limit from raising."""
+    return None if how == "group" and place.racing and raises(*blocks) else how
 
 
 class _Generator:
@@ -173,7 +178,7 @@ class _Generator:
         return self.node(
             "together",
             *blocks,
-            how=how,
+            how=_joined(how, place, *blocks),
             more=more,
             bare=self.chance(0.5),
             semaphore=self.rng.randint(1, 2) if self.chance(0.2) else 0,
@@ -183,7 +188,8 @@ class _Generator:
     def pool_(self, place):
         more = self.rng.randint(1, 3)
         body = self.block(place.inner(2 + more), 1, 3)
-        return self.node("pool", body, more=more, queue=self.chance(0.5), how=self.rng.choice([None, "group"]))
+        queue, how = self.chance(0.5), self.rng.choice([None, "group"])
+        return self.node("pool", body, more=more, queue=queue, how=_joined(how, place, body))
 
     def task_(self, place):
         return self.node("task", self.block(place.inner()), self.block(place.inner()))

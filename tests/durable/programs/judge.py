@@ -7,6 +7,7 @@
 A call may be repeated only if its run was killed before the handler got its value. With `find` not even then.
 """
 
+import re
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -139,7 +140,8 @@ def _repeats(job):
 
 def _has_find(job, label):
     statement = label.partition(":")[2].partition(".")[0]
-    return any("find=" in line and f":{statement}{end}" in line for line in job.source.splitlines() for end in '".')
+    calls = re.split(r"job\.step\(|\n", job.source)
+    return any("find=" in call and f":{statement}{end}" in call for call in calls for end in '".')
 
 
 def _came_late(job, call, asked):

@@ -12,7 +12,7 @@ Elsewhere: the names that the source uses (world.py).
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from tests.durable.programs.tree import ALWAYS, Program, walk
+from tests.durable.programs.tree import ALWAYS, Program, raises, walk
 
 _CONCURRENT = ("together", "pool", "task")
 
@@ -208,6 +208,8 @@ class _Writer:
             star = "*" * any(one["how"] == "group" for one in walk(body))
             one_error = not any(one.kind in _CONCURRENT for one in walk(body))
             with self.suite(f"except{star} ERRORS as error:"):
+                if any(one["how"] == "group" and raises(*one.blocks) for one in walk(body)):
+                    self.line("uncancel()")
                 told = "told(error)" if one_error else '"failed"'
                 seen = told if node["raises_again"] else f"w.saw({at.label(node)}, {told})"
                 self.line(f"{at.x} = mix({before}, {seen})")

@@ -209,6 +209,13 @@ def ended(end):
     return end
 
 
+def uncancel():
+    """Before Python 3.13, a failed task group leaves its task marked as cancelled. Time limits trip on that."""
+    if asyncio._get_running_loop():
+        while asyncio.current_task().uncancel():
+            pass
+
+
 def keep(values, index, function):
     values[index] = function()
 
@@ -228,6 +235,7 @@ def taken(items):
 _NAMES = {
     **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, ThreadPoolExecutor, functools.partial)},
     **{one.__name__: one for one in (asyncio, operator, queue, threading, mix, told, ended, keep, filled, taken)},
+    "uncancel": uncancel,
     "ALWAYS": ALWAYS,
     "ERRORS": ERRORS,
     "INSERT": "insert into program_effect values (%s, %s, %s)",

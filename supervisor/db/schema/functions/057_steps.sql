@@ -113,7 +113,7 @@ begin
            v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i]
       from unnest(v_kept) as i
         on conflict (job_id, name, number) do update
-       set kind = excluded.kind, state = excluded.state, failures = excluded.failures,
+       set place = excluded.place, kind = excluded.kind, state = excluded.state, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error),
            origin = excluded.origin, seen = excluded.seen, again = excluded.again, took_s = coalesce(excluded.took_s, s.took_s),
            -- A wait that was given up goes on as it was if the attempt fails, so it keeps what it has.

@@ -1,0 +1,257 @@
+"""A later run passes locks, and sees branches end, in the order of the first one, however long its awaits take."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from supervisor import Job
+from supervisor.testing import job_services
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+class Customer:
+    """All of them have the same digest."""
+
+    def __init__(self, name):
+        self.country, self._name = "NL", name
+
+
+@pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore, asyncio.BoundedSemaphore, asyncio.Condition])
+def test_tasks_pass_a_lock_in_the_same_order_though_nothing_tells_their_steps_apart(stage, kind):
+    async def bill(job: Job):
+        room, order = kind(), []
+
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            async with room:
+                order.append(await job.step("charge", lambda customer: stage.do(customer._name), Customer(who)))
+                async with job.step_transaction(f"book {job.id}") as conn:
+                    await conn.execute("select")
+                    stage.do("book", who)
+                await job.sleep("rest", DAY)
+
+        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
+        return order
+
+    assert stage.play(bill).result == ["ann", "bob"]
+    assert stage.effects == ["ann", "book ann", "bob", "book bob"]
+
+
+def test_tasks_that_acquire_and_release_by_hand_let_the_job_leave_and_keep_their_order(stage):
+    async def bill(job: Job):
+        room = asyncio.Lock()
+
+        async def one(who, seconds):
+            await asyncio.sleep(seconds)
+            await room.acquire()
+            try:
+                await job.step("charge", lambda customer: stage.do(customer._name), Customer(who))
+                await job.sleep("rest", DAY)
+            finally:
+                room.release()
+
+        await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
+
+    assert stage.play(bill).done() == ["ann", "bob"]
+
+
+def _threads(stage, room, *, adds):
+    """The first run lets ann take *room* first, and later ones bob. With *adds*, each step gets the sum so far."""
+
+    def bill(job: Job):
+        total, taken = [0], threading.Event()
+
+        def one(who, amount):
+            if who != turned(job, "ann", "bob"):
+                taken.wait(0.5)
+            with room:
+                taken.set()
+                before = total[0] if adds else 0
+                total[0] = job.step(f"add {who}", lambda old: stage.do(who) and old + amount, before)
+
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(one, ["ann", "bob"], [1, 10]))
+        job.sleep("rest", DAY)
+        return total[0]
+
+    return stage.play(bill)
+
+
+def test_threads_pass_a_semaphore_in_the_same_order(stage):
+    assert _threads(stage, threading.Semaphore(), adds=True).result == 11
+    assert stage.effects == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("kind", [threading.Lock, threading.RLock])
+def test_threads_that_pass_a_plain_lock_in_another_order_repeat_nothing(stage, kind):
+    assert _threads(stage, kind(), adds=False).done() == ["ann", "bob"]
+
+
+def test_if_that_order_changes_the_arguments_of_a_step_the_job_stops(stage):
+    assert "passed a lock in another order" in _threads(stage, threading.Lock(), adds=True).error("step")
+    assert stage.effects == ["ann", "bob"]
+
+
+def test_a_later_run_lets_as_many_through_a_semaphore_as_the_first(stage):
+    async def crawl(job: Job):
+        room, all_in = asyncio.Semaphore(3), asyncio.Barrier(3)
+
+        async def one(page):
+            async with room, asyncio.timeout(5):
+                await all_in.wait()
+                await job.step("save", stage.do, page)
+
+        await asyncio.gather(*map(one, range(6)))
+        await job.sleep("rest", DAY)
+
+    assert sorted(stage.play(crawl).done()) == list("012345")
+
+
+def test_a_branch_that_ended_at_once_in_the_first_run_comes_first_again(stage):
+    async def quotes(job: Job):
+        async def one(who, seconds):
+            await job.sleep("ask", DAY)
+            if seconds:
+                await asyncio.sleep(seconds)
+            return who
+
+        tasks = [asyncio.create_task(one("ann", 0.05 * (job.token > 2))), asyncio.create_task(one("bob", 0))]
+        order = [await next_one for next_one in asyncio.as_completed(tasks)]
+        await job.step("rank", stage.do, *order)
+        await job.sleep("rest", DAY)
+        return order
+
+    assert stage.play(quotes).result == ["ann", "bob"]
+    assert stage.effects == ["ann bob"]
+
+
+@pytest.mark.parametrize("first", [0, 0.2])
+def test_a_race_before_the_first_step_ends_alike_in_later_runs(stage, first):
+    async def quote(job: Job):
+        tasks = [asyncio.create_task(asyncio.sleep(turned(job, first, 0.2 - first), "ann"))]
+        tasks += [asyncio.create_task(asyncio.sleep(0.1, "bob"))]
+        [winner], _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        await job.step("buy", stage.do, winner.result())
+        await job.sleep("rest", DAY)
+        return winner.result()
+
+    assert [stage.play(quote).result] == stage.effects
+
+
+def test_a_time_limit_that_did_not_fire_before_the_first_step_does_not_fire_in_a_later_run(stage):
+    async def order(job: Job):
+        try:
+            async with asyncio.timeout(turned(job, 60, 0.01)):
+                await asyncio.sleep(0.05)
+                await job.step("ship", stage.do, "ship")
+        except TimeoutError:
+            await job.step("refund", stage.do, "refund")
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["ship"]
+
+
+def test_a_time_limit_that_fired_before_the_first_step_fires_again(stage):
+    async def order(job: Job):
+        try:
+            async with asyncio.timeout(0.01):
+                await asyncio.sleep(turned(job, 60, 2))
+            await job.step("ship", stage.do, "ship")
+        except TimeoutError:
+            await job.step("refund", stage.do, "refund")
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["refund"]
+
+
+def test_a_handler_without_steps_stores_nothing_and_only_a_later_run_reads_once(stage, monkeypatch):
+    read, load = [], job_services.OnConnection.load
+    monkeypatch.setattr(job_services.OnConnection, "load", lambda of, run: read.append(run.job.token) or load(of, run))
+    monkeypatch.setattr(job_services.OnConnection, "store", None)
+
+    async def crawl(job: Job):
+        room = asyncio.Lock()
+
+        async def one(page):
+            async with room:
+                await asyncio.sleep(0)
+
+        await asyncio.gather(*map(one, range(3)))
+        if job.token == 1:
+            raise OSError("not now")
+
+    assert (stage.play(crawl).status, read) == ("done", [2])
+
+
+def test_an_error_that_a_branch_has_caught_stays_when_another_branch_fails_the_attempt(stage):
+    notify, charge = stage.failing(1), stage.failing(1, OSError)
+
+    async def order(job: Job):
+        async def tell():
+            try:
+                return await job.step("notify", notify, "notify")
+            except ValueError:
+                return "untold"
+
+        told = asyncio.create_task(tell())
+
+        async def pay():
+            await asyncio.wait([told])
+            await job.step("charge", charge, "charge")
+
+        await asyncio.create_task(pay())
+        return told.result()
+
+    assert stage.play(order).result == "untold"
+    assert stage.effects == ["notify failed", "charge failed", "charge"]
+
+
+def test_one_retry_tries_all_steps_whose_errors_a_gather_has_kept(stage):
+    calls = [stage.failing(1) for _ in range(3)]
+
+    async def order(job: Job):
+        async def one(index):
+            await job.step("send", calls[index], index)
+
+        for end in await asyncio.gather(*map(one, range(3)), return_exceptions=True):
+            if end is not None:
+                raise end
+
+    assert stage.play(order).events == ["failed", "done"]
+
+
+def test_a_worker_of_a_pool_does_not_take_the_step_of_an_item_whose_worker_is_late(stage):
+    async def bill(job: Job):
+        items = iter(turned(job, ["ann", "bob"], ["bob", "ann"]))
+
+        async def worker(days):
+            for item in items:
+                await job.sleep("wait", days * DAY)
+                await job.step("mail", stage.do, await job.step("charge", stage.do, item), "to", item)
+                await job.sleep("rest", 9 * DAY)
+
+        await asyncio.gather(worker(0), worker(2))
+
+    assert "several branches use this name" in stage.play(bill).error("step")
+    assert stage.effects == ["ann", "ann to ann"]
+
+
+def test_a_transaction_that_is_cancelled_twice_in_a_statement_leaves_the_connection_of_the_test_open(stage):
+    async def order(job: Job):
+        async def book():
+            async with job.step_transaction("book") as conn:
+                await conn.execute("select pg_sleep(60)")
+
+        booking = asyncio.create_task(book())
+        await asyncio.sleep(0.2)
+        while booking.cancel():
+            await asyncio.sleep(0)
+        await job.step("tell", stage.do, "not booked")
+
+    assert stage.play(order).done() == ["not booked"]
