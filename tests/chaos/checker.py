@@ -14,6 +14,7 @@ over limit      more of a concurrency_key at one time than its limit
 too soon        two starts of a rate_key closer than its rate
 early           a child that ran before its parents had ended, or though one is dead
 stranded        what is left of gates after everything has been calm
+unlawful        a random durable handler with other effects or another result than in memory (programs.py)
 """
 
 import json
@@ -26,7 +27,7 @@ from tests.support.database import Database
 
 FINDINGS: Final = (
     "lost", "doubled", "wrongly_charged", "buried", "stuck", "left_running", "robbed", "overlapping", "inexact",
-    "mixed", "out_of_order", "over_limit", "too_soon", "early", "stranded",
+    "mixed", "out_of_order", "over_limit", "too_soon", "early", "stranded", "unlawful",
 )  # fmt: skip
 
 _OVERLAPPING: Final = """
@@ -111,6 +112,7 @@ class Verdict:
     too_soon: list[Any] = field(default_factory=list)
     early: list[Any] = field(default_factory=list)
     stranded: list[Any] = field(default_factory=list)
+    unlawful: list[Any] = field(default_factory=list)
     keys: dict[str, Any] = field(default_factory=dict)
     """How many jobs had keys and parents, and how many of a limit were seen at one time."""
     covered: dict[str, int] = field(default_factory=dict)
@@ -141,8 +143,8 @@ def check(db: Database) -> Verdict:
     verdict = Verdict()
     verdict.jobs = db.value("select count(*)::int from chaos_asked")
     verdict.runs = db.value("select count(*)::int from chaos_run where note = 'begin'")
-    verdict.done = db.value("select count(*)::int from supervisor.history")
-    verdict.dead = db.value("select count(*)::int from supervisor.dead_letter")
+    verdict.done = db.value("select count(*)::int from supervisor.history where kind ^@ 'c.'")
+    verdict.dead = db.value("select count(*)::int from supervisor.dead_letter where kind ^@ 'c.'")
     verdict.stuck = reasons(db)
     _lost(db, verdict)
     _doubled(db, verdict)
@@ -178,15 +180,15 @@ def _lost(db: Database, verdict: Verdict) -> None:
         "select d.id, d.kind, 'dead: ' || d.reason from supervisor.dead_letter d"
         " left join chaos_asked a on a.job_id = d.id"
         " where d.kind not in ('c.broken', 'c.poison', 'c.stubborn') and d.reason <> 'crashes'"
-        " and not (d.reason = 'parent' and a.after_failed = 'cancel'"
+        " and not d.kind ^@ 'program.' and not (d.reason = 'parent' and a.after_failed = 'cancel'"
         "          and exists (select from supervisor.dead_letter p where p.id = any(a.after)))"
         " union all "
         "select d.id, d.kind, 'cancelled without a reason' from supervisor.dead_letter d"
         " left join chaos_asked a on a.job_id = d.id"
-        " where d.status = 'cancelled' and a.after_failed is distinct from 'cancel'"
+        " where d.status = 'cancelled' and a.after_failed is distinct from 'cancel' and not d.kind ^@ 'program.'"
         " union all "
         "select h.id, h.kind, 'invented' from supervisor.history h"
-        " where not exists (select from chaos_asked a where a.job_id = h.id)"
+        " where not exists (select from chaos_asked a where a.job_id = h.id) and not h.kind ^@ 'program.'"
     )
     done = db.value("select count(*)::int from supervisor.history where kind in ('c.broken', 'c.poison', 'c.stubborn')")
     if done:
@@ -228,6 +230,8 @@ def _charges(db: Database, verdict: Verdict) -> None:
         " union all select id, kind, crashes, attempts, 'done', null from supervisor.history where crashes > 0"
     )
     for job_id, kind, crashes, _, _, errors in charged:
+        if kind.startswith("program."):  # their runs are not in chaos_run
+            continue
         # A crash needs a run that began and did not end, or a lease that passed (a job that was only held counts too).
         cut = db.value(
             "select count(*)::int from chaos_run b where b.job_id = %s and b.note = 'begin' and not exists"

@@ -8,6 +8,7 @@ from pathlib import Path
 from tests.chaos import calm, faults
 from tests.chaos.checker import check
 from tests.chaos.load import Enqueuer, recent_jobs
+from tests.chaos.programs import Programs
 from tests.chaos.report import Report, delays
 from tests.chaos.world import World
 from tests.support import proc
@@ -50,7 +51,8 @@ def run(
             Enqueuer(world.db.conninfo, rng.randrange(2**31), per_s / PRODUCERS, poison=0.001, recent=recent)
             for _ in range(PRODUCERS)
         ]
-        for producer in producers:
+        programs = Programs(world.db, seed)
+        for producer in (*producers, programs):
             producer.start()
         until = time.monotonic() + seconds
         while (
@@ -68,13 +70,17 @@ def run(
                 time.sleep(pause)
         world.calm()
         world.revive()
-        for producer in producers:
+        for producer in (*producers, programs):
             producer.stop()
         for producer in producers:
             producer.join(20)
+        figures, unlawful = programs.finish(world.revive)
         calmed = calm.wait(world.db, world.revive)
         verdict = check(world.db)
         verdict.left_running, verdict.robbed = world.left_running, world.robbed
+        verdict.unlawful = unlawful
+        verdict.covered["random programs"] = figures.programs
+        verdict.covered["of these, refused"] = len(figures.refused)
         verdict.covered["sleeps of all, after which no living worker may have lost its lease"] = world.sleeps
         verdict.covered["stops during lost answers, after which nothing may run"] = world.stops
         late = delays(world.db, world.began_at)

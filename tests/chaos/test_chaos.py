@@ -27,3 +27,4 @@ def test_nothing_is_lost_doubled_or_wrongly_charged_under_faults() -> None:
     assert len(report.kinds()) >= 8, report.text()
     assert report.verdict.jobs > 500
     assert min(report.verdict.keys[name] for name in ("ordered", "limited", "paced", "children")) > 10, report.text()
+    assert report.verdict.covered["random programs"] >= 3, report.text()

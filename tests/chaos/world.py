@@ -23,6 +23,8 @@ from tests.support.proxy import Proxy
 from tests.support.servers import Server
 from tests.support.service import Service
 
+_HANDLERS = "tests.chaos.handlers,tests.chaos.imported,tests.durable.programs.handlers"
+
 
 @dataclass
 class Node:
@@ -96,7 +98,7 @@ class World:
         env = faketime.environment(clock) if clock is not None else {}
         if at_import:
             env[AT_IMPORT] = "1"
-        return Service(self.db, handlers="tests.chaos.handlers,tests.chaos.imported", env=env, **settings)
+        return Service(self.db, handlers=_HANDLERS, env=env, **settings)
 
     def clock_file(self, node: Node) -> Path:
         """A file for the error of *node*'s clock."""

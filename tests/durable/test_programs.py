@@ -1,5 +1,6 @@
 """Random handlers have the effects and the result that they have in memory (programs/__init__.py)."""
 
+import math
 import re
 import subprocess
 import sys
@@ -7,6 +8,7 @@ import sys
 import pytest
 
 from tests.support.service import ROOT
+from tests.support.sizes import FULL
 
 
 def run(*words):
@@ -15,6 +17,15 @@ def run(*words):
     said = f"python -m tests.durable {' '.join(words)}\n{done.stdout}{done.stderr[-3000:]}"
     figures = {name: int(count) for name, count in re.findall(r"^(\w+) +(\d+)", done.stdout, re.MULTILINE)}
     return done.returncode, figures, said
+
+
+@pytest.mark.timeout(20_000 if FULL else 600)
+@pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
+def test_random_programs_do_what_they_do_in_memory(where, count):
+    _, figures, said = run(*where, *f"--programs {count} --seed 1 --everywhere 200 --shrink-s 0".split())
+    assert (figures.get("programs"), figures.get("wrong")) == (count, 0), said
+    assert figures["refused"] <= math.ceil(count / 100), said
+    assert figures["cuts"] > count, said
 
 
 @pytest.mark.timeout(400)

@@ -65,17 +65,17 @@ class Batch:
             signal(conn, f"{one[1]} {one[2]}", one[2])
             self._unsent.remove(one)
 
-    def living(self):
-        rows = self._db.rows("select id from supervisor.job where kind in ('program.async', 'program.plain')")
+    def living(self, conn):
+        rows = conn.execute("select id from supervisor.job where kind in ('program.async', 'program.plain')")
         return [job for (job,) in rows]
 
     def retry(self, conn):
         """Retry each cancelled job, and each dead one once. Returns how many there were."""
-        ended = self._db.rows(
+        ended = conn.execute(
             "select id, status::text, reason, last_error from supervisor.dead_letter"
             " where kind in ('program.async', 'program.plain') and (status = 'cancelled' or id <> all (%s::bigint[]))",
             [list(self._retried)],
-        )
+        ).fetchall()
         for job, status, reason, error in ended:
             retry_jobs(conn, [job])
             if status == "dead":
@@ -88,7 +88,7 @@ class Batch:
         while time.monotonic() - moved < _STILL_S:
             revive()
             self.send_signals(conn)
-            left = len(self.living())
+            left = len(self.living(conn))
             if not self.retry(conn) and not left:
                 return
             if least is None or left != least:
@@ -96,7 +96,7 @@ class Batch:
             time.sleep(0.1)
 
     def observed(self, killed):
-        """What became of each program, by its number. *killed* picks from the events that begin the runs of a job."""
+        """What became of each program, by its number. *killed* gets a job's id and the events that begin its runs."""
         rows = defaultdict(list)
         for trial, label, x in self._db.rows("select trial, label, x from program_effect"):
             rows[trial].append((label, x))
@@ -107,7 +107,7 @@ class Batch:
             value = result_of(conn, job, timeout=10) if status == "done" else None
             runs = [one for one in events if one.what == "run"]
             found[number] = Observed(
-                source, events, rows[trial], status, value, reason, error, killed(runs),
+                source, events, rows[trial], status, value, reason, error, killed(job, runs),
                 refused_before=self._retried.get(job),
             )  # fmt: skip
         return found
@@ -121,7 +121,7 @@ def serve(db, sources, rng, *, previous=False):
         faults.start()
         moved = time.monotonic()
         while time.monotonic() - moved < _STILL_S and (waiting or len(faults.done) < len(_Faults.SHARES)):
-            living = batch.living()
+            living = batch.living(conn)
             for _ in range(min(len(waiting), _AT_ONCE - len(living))):
                 batch.add(conn, *waiting.pop())
                 moved = time.monotonic()
@@ -129,7 +129,7 @@ def serve(db, sources, rng, *, previous=False):
                 time.sleep(0.1)
                 batch.send_signals(conn)
                 batch.retry(conn)
-            faults.next(conn, batch.living())
+            faults.next(conn, batch.living(conn))
         batch.finish(conn)
         faults.stop()
         found = batch.observed(faults.killed)
@@ -186,7 +186,7 @@ class _Faults:
             self.start()
         self.done[name] += 1
 
-    def killed(self, runs):
+    def killed(self, _, runs):
         """A run counts as killed if its worker was, before the next run began. A stop or a cancel excuses nothing."""
         next_began = [one.value[1] for one in runs[1:]] + [float("inf")]
         never = float("inf")
