@@ -226,6 +226,7 @@ def add_schedule(
     def operation() -> Operation[bool]:
         [keyed] = yield from enqueue_sql.readable_keys(where, [job])
         chosen = keyed.chosen("skip")
+        chosen.pop("on_conflict", None)
         if job.headers_json != EMPTY:
             chosen["headers"] = json.loads(job.headers_json)
         row = yield from schedules_sql.command(

@@ -102,7 +102,9 @@ def test_keys_of_a_single_job_are_filled_too_and_each_job_of_a_bulk_has_its_own(
     plain.at(**TEMPLATES, **LIMITS).enqueue_many(conn, [{"account": 1}, {"account": 2}])
     enqueue(conn, "unknown", {"account": 3, "region": "x"}, **TEMPLATES, **LIMITS)
     enqueue_many(conn, [NewJob("unknown", {"account": 4, "region": "x"}, **TEMPLATES, **LIMITS)])
-    assert keys(db) == made_of("1/eu", "2/eu", "3/x", "4/x")
+    add_schedule(conn, "one", plain, {"account": 5}, cron="@daily", **TEMPLATES, **LIMITS)
+    run_schedule(conn, "one")
+    assert keys(db) == made_of("1/eu", "2/eu", "3/x", "4/x", "5/eu")
 
 
 def test_a_large_bulk_with_all_four_options_keeps_the_keys_of_its_handler(db: Database) -> None:

@@ -131,7 +131,7 @@ def test_a_job_that_waits_for_a_need_is_rescheduled_with_its_deadline(
     limited = enqueue(worker.conn, "k", start_within=3600, **gate).id
     enqueue(worker.conn, "k")
     look(worker.conn)
-    worker.settle(worker.claim(2).jobs, "held", reason="sms")
+    assert worker.settle(worker.claim(2).jobs, "held", reason="sms")[limited] == ("queued", None), "no time is known"
     assert at_gate(db, limited) == "need"
     if earlier_release:
         db.execute("update supervisor.job set start_within = null")

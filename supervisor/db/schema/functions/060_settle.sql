@@ -263,9 +263,9 @@ begin
         else
             status := {schema}.move(v_job, r.event, r.error, r.reason, r.delay_s, r.base_s, r.cap_s, p_limit_s, null);
             if status = 'queued' then
-                select extract(epoch from coalesce(
+                select extract(epoch from nullif(coalesce(
                            (select g.due_at from {schema}.gated g where v_job.gated and g.job_id = r.id and g.gate is not null),
-                           nullif(j.run_at, {schema}.parked_at())) - clock_timestamp()), j.priority, j.run_at
+                           j.run_at), {schema}.parked_at()) - clock_timestamp()), j.priority, j.run_at
                   into due_in_s, v_lane, v_place
                   from {schema}.job j where j.id = r.id;
                 if due_in_s <= 0 then
