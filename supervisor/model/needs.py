@@ -3,8 +3,8 @@
     @handler("invoice.send", needs="stripe")
     @handler("mail.send", needs="smtp:{tenant}")       # {tenant} is an argument of the job
 
-An error counts if it is about a connection, a time limit, or a server that cannot serve now (HTTP 429, 500 and above).
-Its causes (`raise ... from error`) count too. All other errors are the handler's own.
+An error counts if it is about a connection, a time limit, or a server that cannot serve now (HTTP 429, 500 and above,
+SMTP 421). Its causes (`raise ... from error`) count too. All other errors are the handler's own.
 
 Always true: finding the names of a job raises nothing; a job whose payload cannot be read needs nothing.
 
@@ -31,13 +31,23 @@ _CAUSES: Final = 5
 
 _AWAY: Final = frozenset(
     {
-        "APIConnectionError", "ClientConnectionError", "ConnectionError", "HTTPClientError", "MaxRetryError",
-        "SMTPConnectError", "SMTPServerDisconnected", "Timeout", "TransportError",
+        "APIConnectionError", "ChunkedEncodingError", "ClientConnectionError", "ClientPayloadError", "ConnectionError",
+        "HTTPClientError", "IncompleteRead", "IncompleteReadError", "MaxRetryError", "ProtocolError",
+        "SMTPConnectError", "SMTPServerDisconnected", "Timeout", "TimeoutError", "TransportError",
     }
 )  # fmt: skip
 """The exception classes by which common clients (httpx, requests, aiohttp, smtplib, botocore, ...) report an outage."""
 _MISUSED: Final = frozenset({"LocalProtocolError", "UnsupportedProtocol"})
 """Subclasses of these that blame the caller."""
+_THROTTLED: Final = frozenset(
+    {
+        "BandwidthLimitExceeded", "EC2ThrottledException", "ProvisionedThroughputExceededException",
+        "RequestLimitExceeded", "RequestThrottled", "RequestThrottledException", "SlowDown", "ThrottledException",
+        "Throttling", "ThrottlingException", "TooManyRequestsException",
+    }
+)  # fmt: skip
+"""The codes that mean at AWS what 429 means elsewhere. Most of them come with the status 400."""
+_SMTP_CLOSING: Final = 421
 _ERRNOS: Final = frozenset(
     {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED}
 )
@@ -115,7 +125,7 @@ def says_away(error: BaseException | None) -> bool:
         return False
     causes = with_causes(error, kept_in("reason"), depth=_CAUSES, members=True)  # urllib keeps the cause in `reason`
     try:
-        return any(_is_about_connection(one) or _status(one) == 429 or 500 <= _status(one) < 600 for one in causes)
+        return any(_is_about_connection(one) or _is_refusal_for_now(one) for one in causes)
     except Exception:  # a property of the error has raised; the run then fails with that error like any other
         return False
 
@@ -127,6 +137,22 @@ def _is_about_connection(error: BaseException) -> bool:
         return True
     names = {kind.__name__ for kind in type(error).__mro__}
     return not names.isdisjoint(_AWAY) and names.isdisjoint(_MISUSED)
+
+
+def _is_refusal_for_now(error: BaseException) -> bool:
+    """Whether *error* carries the answer of a server that cannot serve anybody now."""
+    response, recipients = getattr(error, "response", None), getattr(error, "recipients", None)
+    if getattr(error, "smtp_code", None) is not None:  # a code from 500 on refuses this mail for good
+        return getattr(error, "smtp_code", None) == _SMTP_CLOSING
+    if isinstance(recipients, dict):  # smtplib, at RCPT
+        return any(answer[0] == _SMTP_CLOSING for answer in recipients.values())
+    if isinstance(response, dict) and "ResponseMetadata" in response:  # botocore
+        if response.get("Error", {}).get("Code") in _THROTTLED:
+            return True
+        status = response["ResponseMetadata"].get("HTTPStatusCode", 0)
+    else:
+        status = _status(error)
+    return bool(status == 429 or 500 <= status < 600)
 
 
 def _status(error: BaseException) -> int:

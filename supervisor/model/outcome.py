@@ -33,10 +33,11 @@ Elsewhere: what an event does to the job (testing/transitions.py); the wait (bac
 from __future__ import annotations
 
 import math
+import time
 import traceback
 from asyncio import CancelledError
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import UTC, timedelta
 from types import TracebackType
 from typing import Final
 
@@ -82,17 +83,37 @@ def _seconds(after: timedelta | float) -> float:
     return float(seconds)
 
 
+def _asked_for(after: timedelta | float | str | None) -> float | None:
+    """Return *after* in seconds. A text is a Retry-After header: seconds, or a date.
+
+    The provider has written that text, so it raises nothing. One that cannot be read asks for no particular time.
+    """
+    if not isinstance(after, str):
+        return None if after is None else _seconds(after)
+    from email.utils import parsedate_to_datetime
+
+    try:
+        seconds = float(after)
+    except ValueError:
+        try:
+            at = parsedate_to_datetime(after)
+        except (ValueError, OverflowError):
+            return None
+        seconds = at.replace(tzinfo=at.tzinfo or UTC).timestamp() - time.time()
+    return None if math.isnan(seconds) else min(max(seconds, 0.0), MAX_DELAY_S)
+
+
 class Retry(Exception):
     """Raise it to fail this attempt and choose when the next one is.
 
     Args:
-        after: Seconds or a timedelta from now. None means the handler's backoff.
+        after: Seconds or a timedelta from now, or the text of a Retry-After header. None means the handler's backoff.
         reason: Stored as the attempt's error.
     """
 
-    def __init__(self, after: timedelta | float | None = None, reason: str | None = None) -> None:
+    def __init__(self, after: timedelta | float | str | None = None, reason: str | None = None) -> None:
         super().__init__(after, reason)
-        self.after: float | None = None if after is None else _seconds(after)
+        self.after: float | None = _asked_for(after)
         self.reason = reason
 
     def __str__(self) -> str:
@@ -115,16 +136,19 @@ class Unavailable(Exception):
 
     Args:
         need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
-        retry_after: The pause that the provider has asked for, if any; seconds or a timedelta.
+        retry_after: The pause that the provider has asked for, if any: seconds, a timedelta, or the text of its
+            Retry-After header.
         reason: Stored as the error.
     """
 
-    def __init__(self, need: str, retry_after: timedelta | float | None = None, reason: str | None = None) -> None:
+    def __init__(
+        self, need: str, retry_after: timedelta | float | str | None = None, reason: str | None = None
+    ) -> None:
         super().__init__(need, retry_after, reason)
         if not need:
             raise ValueError("need must be the name of what is away")
         self.need = need
-        self.retry_after: float | None = None if retry_after is None else _seconds(retry_after)
+        self.retry_after: float | None = _asked_for(retry_after)
         self.reason = reason
 
     def __str__(self) -> str:
