@@ -16,6 +16,7 @@ import os
 import select
 import subprocess
 import sys
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -26,13 +27,17 @@ from supervisor.errors import SupervisorError
 from supervisor.runtime.exit_codes import FAILED
 
 _START_S: Final = 120.0
+_UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and programs may have changed files"
 
 ENDS: Final = {
     "done": "would be done",
-    "waits": "would go on later: they wait, or have snoozed",
+    "waits": "would go on, up to a step that waits",
+    "partly": "went on after the rehearsal had refused them something, so a real run may differ",
+    "snoozes": "would snooze, which says nothing about how they end",
     "fails": "would fail again",
     "lacks": "would wait, because a provider that they need is unavailable",
     "outside": "need a call outside of this database, which a rehearsal refuses",
+    "files": "need to change a file, which a rehearsal refuses",
     "killed": "killed their process",
     "stuck": "did not end in time",
     "refused": "could not be rehearsed",
@@ -59,6 +64,8 @@ class Rehearsed:
         end: A word of ENDS.
         status: The job's state after the run: done, queued, dead or cancelled.
         calls: Where it wanted to connect to.
+        files: The files that it wanted to change.
+        files_guarded: False if the kernel could not keep its C libraries and programs from changing files.
     """
 
     id: int
@@ -69,12 +76,15 @@ class Rehearsed:
     failure: str | None = None
     calls: list[str] = field(default_factory=list)
     took_s: float = 0.0
+    files: list[str] = field(default_factory=list)
+    files_guarded: bool = True
 
     @property
     def why(self) -> str:
-        """The first line of the error, or the address that it called."""
-        if self.end == "outside" and self.calls:
-            return ", ".join(self.calls)
+        """The first line of the error, or what the rehearsal has refused."""
+        refused = {"outside": self.calls, "files": self.files, "partly": self.calls + self.files}.get(self.end)
+        if refused:
+            return ", ".join(refused)
         return (self.error or "").partition("\n")[0][:200]
 
 
@@ -90,7 +100,8 @@ class Alike:
     def text(self) -> str:
         """How many jobs would end in this way, and why."""
         why = f": {self.example.why}" if self.example.why and self.end not in GOOD else ""
-        return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind})"
+        risk = "" if self.example.files_guarded else f". {_UNGUARDED}"
+        return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind}){risk}"
 
     def document(self) -> dict[str, Any]:
         """The group as data for programs."""
@@ -104,7 +115,7 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     examples: dict[tuple[str, str], Rehearsed] = {}
     for one in found:
         failure = None if one.end == "lacks" else one.failure  # such a run leaves the job's earlier failure in place
-        key = one.end, (failure or one.why) if one.end not in GOOD else ""
+        key = one.end, (failure or one.why) if one.end not in (*GOOD, "files", "partly") else ""
         counts[key] += 1
         examples.setdefault(key, one)
     order = list(ENDS)
@@ -158,6 +169,7 @@ def rehearse(
 
 def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
+    scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
         [sys.executable, "-m", "supervisor.testing.rehearsal"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
@@ -168,7 +180,7 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
     patience_s = _START_S
     begun = False
     try:
-        process.stdin.write(json.dumps(asked).encode())
+        process.stdin.write(json.dumps({**asked, "scratch": scratch.name}).encode())
         process.stdin.close()
         while line := lines.next(patience_s):
             answer = json.loads(line)
@@ -197,6 +209,7 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
         process.kill()
         process.wait()
         process.stdout.close()
+        scratch.cleanup()
 
 
 class _Lines:

@@ -6,7 +6,7 @@
 The caller runs the operations and waits between them, so the command line and the dashboard share this. If the caller's
 process ends, no more jobs are retried.
 
-Always true: no round begins before each job of the last one has ended its first run, or waits for something.
+Always true: no round begins before each job of the last one has ended, has failed, or waits in a step.
 
 Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/trial.py, dashboard/trials.py).
 """
@@ -97,6 +97,7 @@ class Canary:
         elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
             progress += (
                 f". No run has ended for {_STILL_S:g} s: if these jobs should be faster, `supervisor status` shows"
-                " whether a provider is away, a queue is paused or workers are missing"
+                " whether a provider is away, a queue is paused or workers are missing. A job that snoozes counts only"
+                " when it has ended"
             )
         return progress

@@ -6,9 +6,11 @@
 
 Always true: nothing is committed, wherever this process dies. It has one connection to the database, and its
 transactions are read-only, except for those here. Each of these has a row that would make a commit fail. In a process
-for handlers with `rehearse=True`, other connections are allowed.
+for handlers with `rehearse=True`, other connections are allowed. Once the handlers are imported, no file can be changed
+except in a directory for temporary files.
 
-Elsewhere: refusing connections (runtime/outside_calls.py); how a handler is run (perform.py, due_jobs.py).
+Elsewhere: refusing connections (runtime/outside_calls.py) and changes of files (runtime/file_changes.py); how a handler
+is run (perform.py, due_jobs.py).
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.handler import registry
+from supervisor.runtime.file_changes import file_changes, refuse_file_changes
 from supervisor.runtime.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
 from supervisor.testing.due_jobs import Actions, Runs, carry_out
 from supervisor.worker.registry import import_handlers
@@ -58,22 +61,30 @@ class _Rehearsals(Runs):
             return {"end": "gone"}
         ran = yield from self.run(job)
         failure: str | None = yield testing_sql.failure_of(self.schema, job_id)
+        paused: str | None = None
+        if ran.event in ("snoozed", "waiting"):
+            paused = yield testing_sql.error_of_paused_step(self.schema, job_id)
+            failure = None  # such a run leaves the job's earlier failure in place
+        error = ran.error or paused
         return {
-            "end": _end(ran, may_call=may_call),
+            "end": _end(ran, error or "", paused=paused is not None, may_call=may_call),
             "kind": ran.kind,
             "status": ran.status,
-            "error": ran.error,
+            "error": error,
             "failure": failure,
         }
 
 
-def _end(ran: Ran, *, may_call: bool) -> str:
-    if ran.status == "done":
-        return "done"
-    if ran.event in ("snoozed", "waiting"):
-        return "waits"
-    if not may_call and (outside_calls or speaks_of_refusal(ran.error or "")):
+def _end(ran: Ran, error: str, *, paused: bool, may_call: bool) -> str:
+    """The word of ENDS for a run. *paused* says whether it has left a step that failed and is to be tried again."""
+    if ran.status == "done" or (ran.event == "waiting" and not paused):
+        return "partly" if outside_calls or file_changes else "done" if ran.status == "done" else "waits"
+    if not may_call and (outside_calls or speaks_of_refusal(error)):
         return "outside"
+    if file_changes:
+        return "files"
+    if ran.event == "snoozed" and not paused:
+        return "snoozes"
     return "lacks" if ran.event == "unavailable" else "fails"
 
 
@@ -103,6 +114,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             refuse_outside_calls()
         sys.path.insert(0, os.getcwd())
         import_handlers(asked["handlers"])
+        guarded = refuse_file_changes(asked["scratch"])
         adapter = adapters.of(used)
         for job_id, kind in asked["jobs"]:
             handler = registry().get(kind)
@@ -111,6 +123,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
                 continue
             _say(answers, id=job_id, limit_s=_limit(handler))
             outside_calls.clear()
+            file_changes.clear()
             began = time.monotonic()
             found: Any
             try:
@@ -121,7 +134,8 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
                     raise
                 found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
             took = time.monotonic() - began
-            _say(answers, id=job_id, took_s=round(took, 3), calls=outside_calls[:5], **found)
+            tried = {"calls": outside_calls[:5], "files": file_changes[:5], "files_guarded": guarded}
+            _say(answers, id=job_id, took_s=round(took, 3), **tried, **found)
 
 
 def _connection(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:

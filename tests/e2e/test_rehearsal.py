@@ -3,11 +3,12 @@
 import json
 from collections import Counter
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from supervisor import retry_jobs
-from supervisor.rehearsal import RehearsalFailed, Rehearsed, rehearse
+from supervisor.rehearsal import GOOD, RehearsalFailed, Rehearsed, grouped, rehearse
 from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support import warm
@@ -15,6 +16,7 @@ from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.tools import missing
 
 MODULE = "tests.support.rehearsal_handlers"
 JOBS = 1_000 if FULL else 90
@@ -113,6 +115,33 @@ def test_the_command_says_it_in_groups_and_a_canary_stops(
     db.execute("delete from supervisor.dead_letter where payload ->> 'n' = '7'")
     good = cli("jobs", "retry", "--kind", "r.async", "--canary", "50%")
     assert (good.code, good.out) == (0, "6 of 6 retried: 6 went well, 0 failed again\n")
+
+
+def test_only_a_run_that_gets_through_counts(db: Database) -> None:
+    found = run(db, [dead(db, "r.later", json.dumps({"how": how})) for how in ("pause", "snooze", "sleep")])
+    assert [(one.end, one.end in GOOD) for one in found.values()] == [
+        ("fails", False),
+        ("snoozes", False),
+        ("waits", True),
+    ]
+    assert "ValueError: 7 is odd" in next(iter(found.values())).why
+
+
+def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_path: Path) -> None:
+    upload = tmp_path / "upload"
+    upload.write_text("the only copy")
+    before = upload.stat()
+    ends = {
+        **dict.fromkeys(("remove", "write", "create", "move", "chmod", "rmtree"), "files"),
+        "caught": "partly", "temporary": "done", "program": "fails", "library": "fails",
+    }  # fmt: skip
+    if not run(db, [dead(db, "r.lacks")]).popitem()[1].files_guarded:
+        missing("this kernel has no Landlock")
+    found = run(db, [dead(db, "r.files", json.dumps({"how": how, "path": str(upload)})) for how in ends])
+    assert dict(zip(ends, (one.end for one in found.values()), strict=True)) == ends
+    assert (list(tmp_path.iterdir()), upload.stat().st_ctime_ns) == ([upload], before.st_ctime_ns)
+    said = [group.text for group in grouped(found.values())]
+    assert any(text.startswith(f"6 need to change a file, which a rehearsal refuses: {upload} ") for text in said)
 
 
 def test_handlers_that_cannot_be_imported_are_named(db: Database) -> None:

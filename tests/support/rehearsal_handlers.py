@@ -2,13 +2,18 @@
 
 import contextlib
 import os
+import shutil
 import signal
+import sqlite3
+import subprocess
+import tempfile
 import time
+from pathlib import Path
 from typing import Any
 
 import psycopg
 
-from supervisor import Cancel, Job, Retry, Unavailable, handler
+from supervisor import Backoff, Cancel, Job, Retry, Snooze, Unavailable, handler
 
 
 def judge(n: int) -> None:
@@ -85,3 +90,38 @@ def hangs(job: Job) -> None:
 @handler("r.lacks")
 def lacks() -> None:
     raise Unavailable("bank")
+
+
+@handler("r.later")
+def later(job: Job, how: str) -> None:
+    if how == "pause":
+        job.step("charge", judge, 7, attempts=3, backoff=Backoff(60, 60))
+    if how == "snooze":
+        raise Snooze(60)
+    job.sleep("nap", 60)
+
+
+@handler("r.files")
+def files(how: str, path: Path) -> None:
+    def caught() -> None:
+        with contextlib.suppress(OSError):
+            path.unlink()
+
+    def temporary() -> None:
+        path.parent.mkdir(exist_ok=True)
+        Path(os.devnull).write_text("nothing")
+        with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile():
+            subprocess.run(["cp", shutil.copy(path, directory), f"{directory}/again"], check=True)
+
+    {
+        "remove": path.unlink,
+        "write": lambda: path.write_text(""),
+        "create": path.with_name("new").touch,
+        "move": lambda: shutil.move(path, tempfile.gettempdir()),
+        "chmod": lambda: path.chmod(0),
+        "rmtree": lambda: shutil.rmtree(path.parent),
+        "caught": caught,
+        "temporary": temporary,
+        "program": lambda: subprocess.run(["rm", path], check=True),
+        "library": lambda: sqlite3.connect(path.with_name("db")).execute("create table t (n)"),
+    }[how]()

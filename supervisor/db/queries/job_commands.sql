@@ -25,24 +25,28 @@ select d.id, d.kind from {schema}.dead_letter d where d.id = any (%(ids)s::bigin
 -- retried: say what has become of retried jobs.
 --
 -- Params   ids.
--- Returns  one row: how many have succeeded or have gone on to wait for something, and how many have failed again. The
---          others have not ended their first run yet.
+-- Returns  one row: how many are done or have got as far as a step that waits, and how many have failed again or were
+--          cancelled. The others have not got through yet: they have not run, or have snoozed.
 -- Locks    none.
--- Index    job_pkey, dead_letter_pkey, need_job_pkey.
-select count(*) filter (where x.queued is null and x.dead is not true or x.queued = 'went on'),
-       count(*) filter (where x.dead or x.queued = 'failed')
+-- Index    job_pkey, dead_letter_pkey, step_pkey, need_job_pkey.
+select count(*) filter (where x.queued is null and not x.buried or x.queued = 'went on'),
+       count(*) filter (where x.buried or x.queued = 'failed')
   from unnest(%(ids)s::bigint[]) as i (id)
  cross join lateral (
        select (select case when j.attempts - (j.lease is not null)::integer > 0 or j.crashes > 0
                                 or j.unknown_since is not null then 'failed'
-                           -- The job has run, and now waits for something other than a provider or a worker.
-                           when j.lease is null and j.run_at > now() and j.claims > coalesce((
+                           when j.lease is not null then 'open'
+                           -- A step that pauses between its tries charges the job no attempt.
+                           when exists (select from {schema}.step s
+                                         where s.job_id = j.id and s.state = 'begun' and s.failures > 0) then 'failed'
+                           when j.run_at > now() and j.claims > coalesce((
                                 select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
                                  where e.value ->> 'event' = 'retried'), 0)
+                                and exists (select from {schema}.step s where s.job_id = j.id and s.state = 'waiting')
                                 and not exists (select from {schema}.need_job w where w.job_id = j.id and w.waits) then 'went on'
                            else 'open' end
                  from {schema}.job j where j.id = i.id) as queued,
-              (select d.status = 'dead' from {schema}.dead_letter d where d.id = i.id) as dead) x
+              exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
 
 
 -- retry_job: put dead or cancelled jobs back into their queues. See functions/080_operate.sql.

@@ -256,6 +256,17 @@ def failure_of(schema: str, job_id: int) -> Operation[str | None]:
     return str(rows[0][0]) if rows else None
 
 
+def error_of_paused_step(schema: str, job_id: int) -> Operation[str | None]:
+    """The error of a step of the job that has failed since its retry, and waits for its next try."""
+    rows = yield from send(
+        schema,
+        "select coalesce(s.last_error, s.name) from {schema}.step s"
+        " where s.job_id = %s and s.state = 'begun' and s.failures > 0 order by s.place limit 1",
+        job_id,
+    )
+    return str(rows[0][0]) if rows else None
+
+
 def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob | None]:
     """Store how a run ended. None if the session no longer holds the job."""
     outcome = item.outcome
