@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test check lowest chaos bench docs lock release clean deploy-tools
+.PHONY: help demo run test check lowest chaos mixer bench docs lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -18,7 +18,8 @@ help: ## Show this list
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
-	@echo "make chaos   half an hour of faults under load, and the verdict; ARGS='--seconds 60 --seed 7' for less"
+	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
+	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
@@ -65,6 +66,11 @@ debezium-download:
 chaos:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.chaos --seconds 1800 --pause-s 0.4 --per-s 170 $(ARGS)
+	@.venv/bin/python -m tests.mixer --seconds 1800 --after-chaos $(ARGS)
+
+mixer:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.mixer --seconds 1800 $(ARGS)
 
 bench:
 	@sh scripts/venv.sh dev

@@ -1,0 +1,91 @@
+"""What operators do while the jobs run, and what they do at the end so that every job can end."""
+
+import random
+import time
+from collections import Counter, defaultdict
+from typing import Final
+
+import psycopg
+
+from tests.mixer.handlers import NEEDS
+from tests.mixer.producer import QUEUES
+from tests.support.queue import Conn
+
+NARROW: Final = 2
+"""How many jobs of the queue `narrow` may run at a time."""
+
+_QUEUED: Final = "select id from supervisor.job"
+_DEAD: Final = "select id from supervisor.dead_letter where finished_at > now() - interval '20 s'"
+_HOLDING: Final = "select job_id from supervisor.gated where gate = 9 and ordering_hold and ordering_key is not null"
+_ORPHANS: Final = """
+select distinct l.child from supervisor.job_after l
+  join supervisor.dead_letter d on d.id = l.parent join supervisor.job j on j.id = l.child
+ where l.failed = 'hold'"""
+
+_FOR_JOBS: Final = {
+    "cancel": (_QUEUED, "select id from supervisor.cancel_job(%s)"),
+    "reschedule": (_QUEUED, "select id from supervisor.reschedule_job(%s, p_delay => random() * interval '1 s')"),
+    "retry": (_DEAD, "select supervisor.retry_job(%s)"),
+    "release": (_HOLDING, "select supervisor.release_order(%s)"),
+}
+_OTHERS: Final = {
+    "pause": "select supervisor.pause_queue(%(queue)s)",
+    "close": "select supervisor.close_need(%(need)s, '1 s')",
+    "open": "select supervisor.open_need(%(need)s)",
+    "signal": "select supervisor.signal('go:' || %(number)s, p_keep => '1 s')",
+    "slots": "select supervisor.set_slots(3 + %(number)s)",
+    "pace": "select supervisor.set_queue('paced', rate_limit => 5 + %(number)s, max_per_worker => 2)",
+    "run schedule": "select supervisor.run_schedule(name) from supervisor.schedule where retired_at is null",
+}
+COMMANDS: Final = (*_FOR_JOBS, *_OTHERS)
+
+
+class Operator:
+    """Gives commands on one connection."""
+
+    def __init__(self, conn: Conn, rng: random.Random) -> None:
+        self.used: Counter[str] = Counter()
+        self.given: dict[str, dict[int, float]] = defaultdict(dict)
+        """By command, the jobs that it has changed, each with the time before the first such command."""
+        self._conn, self._rng = conn, rng
+        self._next: list[str] = []
+        conn.execute("select supervisor.set_queue('narrow', max_running => %s)", [NARROW])
+
+    def command(self) -> None:
+        """Give the next command. They come in rounds, each in another order. A pause lasts until the next one."""
+        rng = self._rng
+        self._next = self._next or rng.sample([*COMMANDS, *_FOR_JOBS], len(COMMANDS) + len(_FOR_JOBS))
+        name = self._next.pop()
+        self._resume()
+        self.used[name] += 1
+        if name in _FOR_JOBS:
+            ids = self._ids(_FOR_JOBS[name][0])
+            self._for_jobs(name, random.Random(rng.random()).sample(ids, min(len(ids), 3)))
+        else:
+            values = {"queue": rng.choice(QUEUES), "need": rng.choice(NEEDS), "number": rng.randrange(12)}
+            self._conn.execute(_OTHERS[name].encode(), values)
+
+    def unblock(self) -> None:
+        """Decide about the jobs that wait for dead ones. Nothing else should need an operator."""
+        self._resume()
+        self._for_jobs("release", self._ids(_HOLDING))
+        self._for_jobs("cancel", self._ids(_ORPHANS))
+
+    def stop_schedules(self) -> None:
+        self._conn.execute("select supervisor.pause_schedule(name) from supervisor.schedule")
+
+    def _resume(self) -> None:
+        self._conn.execute("select supervisor.resume_queue(name) from supervisor.queue where paused_at is not null")
+
+    def _ids(self, query: str) -> list[int]:
+        return sorted(row[0] for row in self._conn.execute(query.encode()))
+
+    def _for_jobs(self, name: str, ids: list[int]) -> None:
+        before = time.time()
+        try:
+            changed = self._conn.execute(_FOR_JOBS[name][1].encode(), [ids]).fetchall()
+        except (psycopg.errors.DeadlockDetected, psycopg.errors.UniqueViolation) as error:  # the manual names both
+            self.used[f"{name}: {type(error).__name__}"] += 1
+            return
+        for (job,) in changed:
+            self.given[name].setdefault(job, before)

@@ -1,0 +1,124 @@
+"""The handlers of the mixer. `act` tells a job what to do. Acts that could go on for ever stop at `until`."""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from supervisor import Backoff, Batch, Cancel, Job, Retry, Snooze, Unavailable, handler
+from supervisor.errors import SignalTimeout
+
+RELEASE: Final = "MIXER_RELEASE"
+NEEDS: Final = ("api:0", "api:1", "api:2")
+TIMEOUT_S: Final = 1.0
+
+DECLARED: Final[dict[str, dict[str, Any]]] = {
+    "mix.plain": {},
+    "mix.thread": {"aliases": ("mix.former",), "result_for": 5, "max_result_bytes": 100, "kill_after": 20},
+    "mix.ordered": {"ordering_key": "o:{account}", "fair_key": "t:{tenant}", "on_dead": "hold", "max_attempts": 3},
+    "mix.limited": {
+        "concurrency_key": "c:{tenant}", "concurrency_limit": 2, "rate_key": "r:{tenant}", "rate_limit": 10,
+        "rate_period": 1, "rate_cost": 1, "fair_key": "a:{account}", "fair_weight": 2, "max_crashes": 1,
+    },
+    "mix.unique": {"unique_key": "u:{account}:{tenant}", "queue": "narrow", "timeout": 20, "rehearse": True},
+    "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
+                 "unique_states": ("queued", "running", "done", "dead", "cancelled")},
+    "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
+    "mix.batch": {"batch": 5},
+    "mix.steps": {},
+    "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
+                 "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
+}  # fmt: skip
+"""The options of each kind. Each release also declares another priority."""
+
+
+def _handler(kind: str) -> Callable[[Callable[..., Any]], Any]:
+    return handler(kind, priority=int(os.environ.get(RELEASE, "0")) % 2, **DECLARED[kind])
+
+
+def _end(job: Job, act: str, tenant: int, until: float) -> None:
+    """End the run as *act* says."""
+    early = time.time() < until
+    if act == "fail" or (act == "flaky" and early):
+        raise KeyError(act) if job.id % 2 else Retry(0.1)
+    if act == "cancel":
+        raise Cancel("as asked")
+    if act == "snooze" and early:
+        raise Snooze(0.3)
+    if act == "away" and early:
+        raise Unavailable(NEEDS[tenant], retry_after=None if job.id % 4 else "1")
+    if act == "refused" and early:
+        raise ConnectionRefusedError
+    if act == "crash" and early:
+        os._exit(3)
+    if act == "spend":
+        job.spent(3)
+
+
+async def _run(job: Job, act: str, tenant: int, until: float) -> None:
+    await asyncio.sleep({"slow": 0.2, "hang": min(2 * TIMEOUT_S, until - time.time())}.get(act, 0.01))
+    _end(job, act, tenant, until)
+    if act == "write":
+        async with job.transaction() as conn:
+            await conn.execute("insert into mixer_written values (%s)", [job.id])
+
+
+def _declare(kind: str) -> Any:
+    async def run(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
+        await _run(job, act, tenant, until)
+
+    run.__qualname__ = kind
+    return _handler(kind)(run)
+
+
+@_handler("mix.thread")
+def thread(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> int:
+    time.sleep(0.2 if act == "slow" else 0.01)
+    _end(job, act, tenant, until)
+    if act == "write":
+        with job.transaction() as conn:
+            conn.execute("insert into mixer_written values (%s)", [job.id])
+            job.set_result(account)
+    return account
+
+
+@dataclass
+class Item:
+    account: int
+    tenant: int = 0
+    act: str = "ok"
+    until: float = 0.0
+
+
+@_handler("mix.batch")
+async def batch(items: Batch[Item]) -> list[Exception | None]:
+    await asyncio.sleep(0.02)
+    ends: list[Exception | None] = []
+    for job, item in zip(items.jobs, items, strict=True):
+        try:
+            _end(job, item.act, item.tenant, item.until)
+        except Exception as error:
+            ends.append(error)
+        else:
+            ends.append(None)
+    return ends
+
+
+@_handler("mix.steps")
+async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
+    await job.step("first", asyncio.sleep, 0.01)
+    if account % 3 == 0:
+        await job.sleep("nap", 0.3)
+    elif account % 3 == 1:
+        with suppress(SignalTimeout):
+            await job.wait_for(f"go:{account}", 1)
+    else:
+        await job.gather("parts", [HANDLERS["mix.plain"].new_job(account, act="slow") for _ in range(2)])
+    await _run(job, act, tenant, until)
+
+
+_OWN: Final = {"mix.thread": thread, "mix.batch": batch, "mix.steps": steps}
+HANDLERS: Final[dict[str, Any]] = {kind: _OWN.get(kind) or _declare(kind) for kind in DECLARED}

@@ -1,0 +1,47 @@
+"""What the tables may hold when every job has ended, and when everything that is kept for a time has had its time."""
+
+import time
+from typing import Final
+
+from tests.support.database import Database
+
+EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited")
+"""The service empties these by itself."""
+WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "job_after": "child"}
+"""These keep rows of dead and cancelled jobs, for a retry. The column names the job."""
+FOR_A_TIME: Final = {
+    "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
+    "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
+}  # fmt: skip
+"""These are pruned by the time in this column."""
+NOT_OF_JOBS: Final = (
+    "history", "history_default", "jobs", "tally", "run_stats", "session", "look", "lane", "parent", "waiting", "queue",
+    "place", "pace", "schedule", "schedule_version", "handler", "handler_version", "rebuild", "migration", "relay",
+    "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
+    "outbox_handover", "inbox", "inbox_received", "inbox_parked",
+)  # fmt: skip
+"""The history, figures, settings, processes and events: no job leaves anything to be cleared away in them."""
+
+
+def leftovers(db: Database, deadline_s: float) -> list[str]:
+    """Name the rows that stay. This prunes the dead letters, so read the ledger first. A service must be running."""
+    found = []
+    # A need that was away when its last job ended is forgotten an hour later.
+    db.execute("update supervisor.need set since = since - interval '2 h', held_until = null")
+    db.execute("update supervisor.gate_note set at = least(at, now())")  # some are for deadlines an hour away
+    until = time.monotonic() + deadline_s
+    while any(_rows(db, table) for table in EMPTY) and time.monotonic() < until:
+        time.sleep(0.2)
+    for table, column in WITH_DEAD_JOBS.items():
+        found += _rows(db, table, f"{column} not in (select id from supervisor.dead_letter)")
+    for table, column in FOR_A_TIME.items():
+        db.execute(f"update supervisor.{table} set {column} = {column} - interval '100 days'")
+    for _ in range(2):  # a row may have to wait for another one, which the same call removes later
+        while db.value("select supervisor.prune('1 day', '1 day', 100000)"):
+            pass
+    return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME) for row in _rows(db, table)]
+
+
+def _rows(db: Database, table: str, where: str = "true") -> list[str]:
+    rows = db.rows(f"select left(to_json(x)::text, 400) from supervisor.{table} x where {where} limit 5")
+    return [f"left in {table}: {row}" for (row,) in rows]
