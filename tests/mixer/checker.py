@@ -124,7 +124,8 @@ class Checker:
         for pairs in _grouped(self._claimed(), lambda pair: pair[0].rate_key).values():
             for (first, one), (second, _) in pairwise(pairs):
                 gap = one.option("rate_period") * one.option("rate_cost") / one.option("rate_limit")
-                yield _unless(second.began - first.began >= gap - _ROUNDING_S, second, "came too soon after", first)
+                apart = second.began - (first.began - first.took)
+                yield _unless(apart >= gap - _ROUNDING_S, second, "came too soon after", first)
 
     def times(self) -> Cases:
         """No job is claimed before it is due, and none is done that was first claimed after its deadline."""
@@ -136,7 +137,7 @@ class Checker:
                 yield _unless(first.began >= due - _ROUNDING_S, first, "came before its time:", one)
                 if one.option("start_within") and self._ends[job].status == "done":
                     latest = max(due, one.answered_at + delay) + one.option("start_within")
-                    yield _unless(first.began <= latest, first, "came after its deadline:", one)
+                    yield _unless(first.began - first.took <= latest, first, "came after its deadline:", one)
 
     def parents(self) -> Cases:
         """A job is claimed only after its parents have ended, and are done unless it says otherwise."""

@@ -9,13 +9,14 @@ SCHEMA: Final = """
 create table mixer_written (job_id bigint);
 create table mixer_claim (
     job_id bigint, claims bigint, n int, began timestamptz, ended timestamptz, queue text, unique_key text,
-    ordering_key text, concurrency_key text, rate_key text, fair_key text, primary key (job_id, claims));
+    ordering_key text, concurrency_key text, rate_key text, fair_key text, started_at timestamptz,
+    primary key (job_id, claims));
 grant all on mixer_written to public;
 create function mixer_note() returns trigger language plpgsql security definer as $$ begin
     if old.lease is null then
         insert into public.mixer_claim
-        select new.id, new.claims, (new.headers ->> 'n')::int, new.started_at, null, new.queue, new.unique_key,
-               g.ordering_key, g.concurrency_key, g.rate_key, new.fair_key
+        select new.id, new.claims, (new.headers ->> 'n')::int, clock_timestamp(), null, new.queue, new.unique_key,
+               g.ordering_key, g.concurrency_key, g.rate_key, new.fair_key, new.started_at
           from (select) one left join supervisor.gated g on g.job_id = new.id;
     else
         update public.mixer_claim set ended = clock_timestamp() where job_id = old.id and claims = old.claims;
@@ -42,6 +43,8 @@ class Claim(NamedTuple):
     concurrency_key: str | None = None
     rate_key: str | None = None
     fair_key: str | None = None
+    took: float = 0.0
+    """For how long the claiming statement had run at *began*. Rates and deadlines count from its start."""
 
 
 class End(NamedTuple):
@@ -68,7 +71,8 @@ class Ledger:
 def read(db: Database) -> Ledger:
     claims = db.rows(
         "select job_id, n, extract(epoch from began)::float8, extract(epoch from coalesce(ended, now()))::float8,"
-        " queue, unique_key, ordering_key, concurrency_key, rate_key, fair_key from mixer_claim order by began"
+        " queue, unique_key, ordering_key, concurrency_key, rate_key, fair_key,"
+        " extract(epoch from began - started_at)::float8 from mixer_claim order by began"
     )
     ends = db.rows(
         "select id, (headers ->> 'n')::int, status, reason, extract(epoch from finished_at)::float8, attempts,"
