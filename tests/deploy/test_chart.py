@@ -109,6 +109,12 @@ def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     assert of_kind(other, "HorizontalPodAutoscaler")["spec"]["scaleTargetRef"]["name"] == "mail-supervisor"
 
 
+def test_keda_may_have_an_address_of_its_own() -> None:
+    manifests = chart("--set=autoscaling.scaler=keda-postgres,autoscaling.database.secret=for-keda")
+    [address] = of_kind(manifests, "TriggerAuthentication")["spec"]["secretTargetRef"]
+    assert (address["name"], address["key"]) == ("for-keda", "url")
+
+
 def test_settings_arrive_as_written_and_a_change_replaces_the_pods() -> None:
     text = 'a: "b" # {{ .c }}\n$(HOME)'
     given = {"MAX_JOBS": 10_000_000, "DASHBOARD_READ_ONLY": False, "QUEUES": text, "PROCESSES": None, "SCHEMA": "user"}

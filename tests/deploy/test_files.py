@@ -132,7 +132,7 @@ def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:
     )
     scalers = [path.read_text(encoding="utf-8") for path in (ROOT / shipped.KUBERNETES).rglob("*.yaml")]
     asked = set(re.findall(r"\((supervisor_\w+)", "".join(scalers)))
-    assert len(asked) == 1
+    assert len(asked) == 4
     named = asked | set(re.findall(r"`(supervisor_\w+)", OPERATIONS))
     assert sorted(named - known) == []
 

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,8 @@ from supervisor.settings import unknown_variables, variable
 from tests.deploy import shipped
 from tests.deploy.shipped import KUBERNETES, OVERLAYS, ROOT, VARIANTS, Manifest, kustomized, of_kind, render
 from tests.support.database import Database
+from tests.support.queue import Holder, Lane
+from tests.support.tools import require
 
 RELAY = "supervisor-relay"
 # Kinds that come with operators; Kubernetes itself has no schema for them.
@@ -221,3 +224,38 @@ def test_the_query_of_the_scaler_is_the_age_of_the_oldest_due_job(db: Database) 
     db.execute("update supervisor.job set run_at = now() - (headers ->> 'q')::interval")
     db.execute("select supervisor.discover()")
     assert db.value(query) == pytest.approx(90, abs=20)
+    db.execute("select supervisor.pause_queue('b')")
+    assert db.value(query) == pytest.approx(40, abs=20), "more pods would not start the jobs of a paused queue"
+    db.execute("select supervisor.set_queue('a', max_running => 1)")
+    db.execute("select supervisor.count_queue(name, limited_at, '{}', '{}') from supervisor.queue")
+    assert db.value(query) == pytest.approx(40, abs=20), "it has room for a job"
+    db.execute("select supervisor.enqueue('x', queue => 'a'), supervisor.discover()")
+    assert len(Holder(db).claim(1, lanes=[Lane("a", 0)]).jobs) == 1
+    assert db.value(query) == 0
+
+
+def test_the_scalers_that_ask_prometheus_leave_out_queues_that_are_held(tmp_path: Path) -> None:
+    [trigger] = of_kind(kustomized("small+scale-keda-prometheus"), "ScaledObject")["spec"]["triggers"]
+    query = trigger["metadata"]["query"]
+    for_adapter = (ROOT / "deploy/kubernetes/components/scale-hpa/kustomization.yaml").read_text()
+    assert query in " ".join(for_adapter.replace("#", "").split())
+
+    def queue(name: str, age: int, held: int, reason: str) -> list[dict[str, str]]:
+        values = {
+            f'oldest_seconds{{queue="{name}", status="due"}}': age,
+            f'jobs{{queue="{name}", status="due"}}': 5,
+            f'held_jobs{{queue="{name}", reason="{reason}"}}': held,
+            f'paused{{queue="{name}"}}': int(reason == "paused"),
+        }
+        return [{"series": f"supervisor_queue_{series}", "values": str(value)} for series, value in values.items()]
+
+    held = queue("paused", 900, 5, "paused") + queue("full", 800, 5, "max_running")
+    cases = {0: held, 40: held + queue("free", 40, 0, "rate"), 50: held + queue("other", 50, 2, "paused")}
+    tests = [
+        {"input_series": series, "promql_expr_test": [{"expr": query, "exp_samples": [{"value": age}]}]}
+        for age, series in cases.items()
+    ]
+    (tmp_path / "scaler.yml").write_text(json.dumps({"tests": tests}))
+    require("promtool", "prometheus")
+    ran = subprocess.run(["promtool", "test", "rules", tmp_path / "scaler.yml"], capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stdout + ran.stderr

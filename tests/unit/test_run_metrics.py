@@ -8,13 +8,15 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.samples import Sample
 
 from supervisor.db.queries.database_health import Depth, Depths, HolderKind, SnapshotHolder, TableHealth
+from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gate, Gates
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.worker import Settlement
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
 from supervisor.metrics.gauges import FACTS
+from supervisor.model.forecast import Load
 from supervisor.model.outcome import Outcome
-from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables
+from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables, of_wanted
 from supervisor.parent.workers.crash_policy import uncounted
 from supervisor.parent.workers.exit_reasons import death_word
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
@@ -129,6 +131,16 @@ def test_a_death_is_one_of_few_words() -> None:
 
 
 # -- the database's figures ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("max_running", "rate_limit", "workers"), [(None, None, 200), (25, None, 3), (None, 20, 4)])
+def test_no_more_workers_are_wanted_than_the_limits_of_a_queue_can_use(
+    max_running: int | None, rate_limit: int | None, workers: int
+) -> None:
+    recent = Recent([Load("mail", 0, "welcome", runs=10, took_s=20.0)], [[2.0]], seen_s=60.0)
+    limits = QueueSettings("mail", None, None, max_running, None, True, None, rate_limit, 1.0)
+    depths = Depths((Depth("mail", due=5000),), limit=10_000, lanes=1)
+    assert of_wanted(recent, [limits], depths, slots=10, target_s=10.0)["workers_wanted"]["mail",] == workers
 
 
 def test_queues_that_nobody_named_are_added_up_and_of_ages_the_greatest_counts() -> None:

@@ -68,7 +68,7 @@ dashboard:
     tlsSecret: ""
     annotations: {}
 
-# Scales the pods that run jobs by the age of the oldest due job.
+# Scales the pods that run jobs by the age of the oldest due job. Queues that a pause or a limit holds do not count.
 autoscaling:
   scaler: none  # or keda-postgres, keda-prometheus, hpa
   minReplicas: 2
@@ -76,10 +76,19 @@ autoscaling:
   targetAgeSeconds: 30
   # While KEDA gets no answer, it keeps the current pods, and at least so many.
   fallbackReplicas: 3
+  # For keda-postgres. KEDA connects from its own namespace, so the address needs the full name of the host.
+  database:
+    secret: ""  # empty: the Secret of the pods
+    key: url
   prometheus:
     address: http://prometheus-operated.monitoring.svc:9090
-    # If this Prometheus scrapes services of several databases, add a label that selects yours.
-    query: max(supervisor_queue_oldest_seconds{status="due"})
+    # If this Prometheus scrapes services of several databases, add a label that selects yours to each metric.
+    query: >-
+      max(max by (queue) (supervisor_queue_oldest_seconds{status="due"})
+      unless max by (queue) (supervisor_queue_paused{queue!="other"}) == 1
+      unless sum by (queue) (max by (queue, reason) (supervisor_queue_held_jobs))
+      >= max by (queue) (supervisor_queue_jobs{status="due"}))
+      or 0 * max(supervisor_queue_oldest_seconds)
   behavior:
     scaleUp:
       stabilizationWindowSeconds: 30

@@ -110,12 +110,13 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
     """Return how many workers each queue needs, so that its jobs start within the target.
 
     They must do what is due in half of that time, so that more of them come before the target is missed. They must also
-    do as much as the workers have done lately.
+    do as much as the workers have done lately. More than a queue's `max_running` or its rate can use are not wanted.
 
     Args:
         slots: How many jobs a worker runs at a time.
     """
-    paused = {one.name for one in settings if one.paused}
+    limits = {one.name: one for one in settings}
+    paused = {name for name, one in limits.items() if one.paused}
     runs: dict[str, tuple[int, float]] = {}
     for one in recent.load:
         count, took_s = runs.get(one.queue, (0, 0.0))
@@ -126,6 +127,10 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
         count, took_s = runs.get(name, (0, 0.0))
         waiting = due.get(name, 0)
         busy = max(took_s / max(recent.seen_s, 1.0), 2 * waiting * took_s / count / target_s if count else 0.0)
+        if (limit := limits.get(name)) is not None:
+            busy = min(busy, limit.max_running or math.inf)
+            if limit.rate_limit and limit.rate_period_s and count:
+                busy = min(busy, limit.rate_limit / limit.rate_period_s * took_s / count)
         queue = bounded_label("queue", name)
         wanted[queue,] = wanted.get((queue,), 0.0) + max(math.ceil(busy / slots), min(waiting, 1))
     return {"workers_wanted": wanted}

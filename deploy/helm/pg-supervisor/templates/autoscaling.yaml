@@ -63,6 +63,7 @@ spec:
         name: {{ $name }}-database
       metadata:
         # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
+        # A queue that is paused or at its limit does not count: more pods would not start its jobs.
         query: |-
           select coalesce(max(extract(epoch from clock_timestamp() - due.run_at)), 0)::float8
           from "{{ $schema }}".lane l
@@ -72,6 +73,9 @@ spec:
               and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
             order by j.run_at, j.id + 0 limit 1
           ) due
+          where not exists (
+            select from "{{ $schema }}".queue q where q.name = l.queue and "{{ $schema }}".free_places(q.name) = 0
+          )
         targetQueryValue: {{ quote .targetAgeSeconds }}
         activationTargetQueryValue: "1"
 ---
@@ -81,8 +85,9 @@ kind: TriggerAuthentication
 spec:
   secretTargetRef:
     - parameter: connection
-      name: {{ toYaml $.Values.database.secret }}
-      key: {{ toYaml $.Values.database.key }}
+      {{- $address := ternary .database $.Values.database (not (empty (.database).secret)) }}
+      name: {{ toYaml $address.secret }}
+      key: {{ toYaml $address.key }}
   {{- end }}
 {{- end }}
 

@@ -42,6 +42,7 @@ spec:
         name: supervisor-database
       metadata:
         # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
+        # A queue that is paused or at its limit does not count: more pods would not start its jobs.
         query: |-
           select coalesce(max(extract(epoch from clock_timestamp() - due.run_at)), 0)::float8
           from "supervisor".lane l
@@ -51,6 +52,9 @@ spec:
               and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
             order by j.run_at, j.id + 0 limit 1
           ) due
+          where not exists (
+            select from "supervisor".queue q where q.name = l.queue and "supervisor".free_places(q.name) = 0
+          )
         targetQueryValue: "30"
         activationTargetQueryValue: "1"
 ---

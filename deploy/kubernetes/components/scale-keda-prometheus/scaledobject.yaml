@@ -40,7 +40,7 @@ spec:
       metricType: Value
       metadata:
         serverAddress: "http://prometheus-operated.monitoring.svc:9090"
-        query: "max(supervisor_queue_oldest_seconds{status=\"due\"})"
+        query: "max(max by (queue) (supervisor_queue_oldest_seconds{status=\"due\"}) unless max by (queue) (supervisor_queue_paused{queue!=\"other\"}) == 1 unless sum by (queue) (max by (queue, reason) (supervisor_queue_held_jobs)) >= max by (queue) (supervisor_queue_jobs{status=\"due\"})) or 0 * max(supervisor_queue_oldest_seconds)"
         # Seconds that due jobs may wait.
         threshold: "30"
         activationThreshold: "1"
