@@ -55,7 +55,10 @@ def debezium(
     if name is None:
         name = known.name if known and NAME.fullmatch(known.name) else default_name(server.database, settings.schema_)
     if server.wal_level != "logical":
-        say(f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server")
+        say(
+            f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server. "
+            "On RDS and Aurora, set rds.logical_replication to 1 in the parameter group instead"
+        )
     if server.host.startswith(("/", "@")):
         say("Debezium cannot use this Unix socket: check database.hostname and database.port")
         server = server._replace(host="localhost")
@@ -66,7 +69,7 @@ def debezium(
         typer.echo(script if sql else connector)
         return
     typer.echo(
-        f"1. Run this in the database as a superuser (--sql), and give the role {name} a password:\n\n{script}\n\n"
+        f"1. Run this in the database as an administrator (--sql), and give the role {name} a password:\n\n{script}\n\n"
         f"2. Create the topic __debezium-heartbeat.{name}, and post this to Kafka Connect (--json):\n\n{connector}\n\n"
         "3. When the connector has run for two minutes: supervisor outbox switch debezium\n"
         "   If relays have sent to Kafka without partitioner=murmur2_random, keys move to other partitions.\n"

@@ -22,8 +22,19 @@ from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.logical import db, logical_servers
 from tests.support.roles import Roles
+from tests.support.servers import ROLE
 
 __all__ = ["db", "logical_servers"]
+
+
+def test_the_preparation_works_without_a_superuser_where_a_role_gives_replication(db: Database) -> None:
+    """As on RDS: the administrator may create roles and owns the schema, but cannot give the attribute."""
+    with psycopg.connect(db.server.superuser_conninfo(db.name)) as conn, conn.transaction(force_rollback=True):
+        conn.execute(f"create role master createrole in role {ROLE}; create role rds_replication admin master")
+        conn.execute("set local role master")
+        for _ in range(2):
+            conn.execute(debezium_sql.preparation(db.schema, "managed", db.name).encode())
+        assert conn.execute("select pg_has_role('managed', 'rds_replication', 'member')").fetchone() == (True,)
 
 
 class Slot:

@@ -94,9 +94,21 @@ def publication(schema: str, name: str) -> str:
 
 
 def preparation(schema: str, name: str, database: str) -> str:
-    """A script that creates the connector's role and publication. It may be run more than once."""
+    """A script that creates the connector's role and publication. It may be run more than once.
+
+    RDS and Aurora have no superuser. There a role of theirs gives the right to replicate.
+    """
     role = _filled(
-        "do $$ begin create role {name} login replication; exception when duplicate_object then null; end $$;\n"
+        "do $$ begin\n"
+        "    if not exists (select from pg_roles where rolname = {text}) then\n"
+        "        create role {name} login;\n"
+        "    end if;\n"
+        "    if exists (select from pg_roles where rolname = 'rds_replication') then\n"
+        "        grant rds_replication to {name};\n"
+        "    elsif not (select rolreplication from pg_roles where rolname = {text}) then\n"
+        "        alter role {name} replication;\n"
+        "    end if;\n"
+        "end $$;\n"
         "grant connect on database {database} to {name};\n"
         "grant usage on schema {schema} to {name};\n"
         "grant execute on function {schema}.debezium_beat(text) to {name};\n",
