@@ -7,7 +7,7 @@ import re
 from importlib import metadata
 from typing import Final
 
-_FORM: Final = re.compile(r"(\d+)\.(\d+)(?:\.(\d+))?(?:\.?(dev|a|b|rc)(\d*))?(?:\+.*)?")
+_FORM: Final = re.compile("([0-9]+)[.]([0-9]+)(?:[.]([0-9]+))?(?:[.]?(dev|a|b|rc)([0-9]*))?(?:[+].*)?")
 _STAGES: Final = ("dev", "a", "b", "rc", None)
 
 
@@ -25,6 +25,19 @@ def older(one: str | None, other: str | None) -> bool:
     """Whether *one* is certainly older than *other*; a source tree without a version is neither older nor newer."""
     first, second = _numbers(one), _numbers(other)
     return first is not None and second is not None and first < second
+
+
+def older_in_sql(one: str, column: str) -> str:
+    """A condition in SQL that says what `older` says of *one* and the version in *column*."""
+    numbers = _numbers(one)
+    if numbers is None:
+        return "false"
+    stage = f"coalesce(array_position(array{list(_STAGES[:-1])}, v[4]) - 1, {_STAGES.index(None)})"
+    other = f"array[v[1], v[2], coalesce(v[3], '0'), {stage}::text, coalesce(nullif(v[5], ''), '0')]::numeric[]"
+    return (
+        f"exists (select from regexp_match({column}, '^{_FORM.pattern}$') as v"
+        f" where v is not null and array{list(numbers)}::numeric[] < {other})"
+    )
 
 
 def _numbers(version: str | None) -> tuple[int, ...] | None:

@@ -21,6 +21,7 @@ from supervisor.db import statements
 from supervisor.db.embedded.installation import find_programs, server_account
 from supervisor.db.schema.migrate import COLUMN, TABLE, known_version, migrate, version_of
 from supervisor.db.schema.script import script
+from supervisor.runtime.version import VERSION, older, older_in_sql
 from tests.support.database import Database
 from tests.support.libraries import url
 from tests.support.roles import Roles
@@ -112,6 +113,24 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
 
     db.execute("update supervisor.migration set roles = null where version > %s", [since])
     assert dump(made) == dump(db)
+
+
+@pytest.mark.parametrize("by", ["999.0", f"{VERSION}rc1", "0.1.0", "0+source"])
+def test_it_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database, by: str) -> None:
+    db.execute("update supervisor.migration set functions = 'other', functions_by = %s", [by])
+    before = dump(db)
+    by_alembic(db, script("supervisor", known_version()))
+    assert (dump(db) == before) is (by == "999.0")
+    if by == "999.0":
+        with pytest.raises(AssertionError, match=r"of release 999\.0, which is newer"):
+            by_psql(db, script("supervisor", known_version(), "unmade"))
+
+
+def test_sql_compares_versions_as_python_does(db: Database) -> None:
+    versions = ["0.2", "0.2.0", "0.2.1.dev3", "0.2.1a1", "0.2.1rc", "0.2.1rc2", "0.2.1+local", "0.10.0", "0+source"]
+    for one in versions:
+        found = db.rows(f"select {older_in_sql(one, 'other')} from unnest(%s::text[]) as other", [versions])
+        assert found == [(older(one, other),) for other in versions], one
 
 
 def test_it_creates_the_roles_if_they_are_wanted(fresh: Callable[[], Database]) -> None:

@@ -5,7 +5,7 @@
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
-Always true: the script produces the same schema as `migrate`.
+Always true: the script produces the same schema as `migrate`. It too leaves the functions of a newer release alone.
 
 Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """
@@ -16,7 +16,7 @@ from typing import Final
 
 from supervisor.db import statements
 from supervisor.db.schema import migrate, roles
-from supervisor.runtime.version import VERSION
+from supervisor.runtime.version import VERSION, older_in_sql
 
 _BEGIN: Final = """\
 -- The schema of pg-supervisor {release}: {{schema}} from version {since} to {known}.
@@ -25,6 +25,7 @@ do $migrate$
 declare
     installed integer;
     prefix text;
+    newer text;
 begin
     perform pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || {{schema_literal}}, 0));
     if not exists (select from pg_catalog.pg_namespace where nspname = {{schema_literal}}) then
@@ -45,6 +46,19 @@ _MIGRATION: Final = """
 $sql$;
     insert into {{schema}}.migration (version, name) values ({version}, '{name}');
 """
+_UNLESS_NEWER: Final = """
+    newer := (select m.functions_by from {{schema}}.migration m
+               where m.version = {known} and m.functions <> '{digest}' and {is_newer});
+    if newer is not null then
+        {then}
+    end if;
+"""
+_KEEP: Final = """raise notice 'left the functions of release %, which is newer than this text', newer;
+        perform {schema}.make_partitions({partitions});
+        return;"""
+_REFUSE_ROLES: Final = (
+    "raise exception 'the functions are of release %, which is newer. Use its text for the roles', newer;"
+)
 _FUNCTIONS: Final = """
     -- functions {name}
     execute $sql$
@@ -88,9 +102,16 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=text.strip(), version=version))
+    digest = migrate.functions_digest(schema)
+    then = (
+        _KEEP.format(schema="{schema}", partitions=migrate.PARTITIONS_AHEAD) if role_prefix is None else _REFUSE_ROLES
+    )
+    parts.append(
+        _UNLESS_NEWER.format(known=known, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), then=then)
+    )
     for name, text in statements.scripts("schema/functions"):
         parts.append(_FUNCTIONS.format(name=name, text=text.strip()))
-    parts.append(_END.format(digest=migrate.functions_digest(schema), partitions=migrate.PARTITIONS_AHEAD, **named))
+    parts.append(_END.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **named))
     made = statements.render("".join(parts), schema)
     if role_prefix is not None:
         for name in roles.names(role_prefix).values():
