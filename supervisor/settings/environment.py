@@ -62,6 +62,8 @@ _OF_OTHERS: Final = re.compile(
     r"SUPERVISOR_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)"
     r"|SUPERVISOR_(ENABLED|PROCESS_NAME|GROUP_NAME|SERVER_URL)"
 )
+# What the service passes to its own processes (worker/preload_names.py).
+_OF_THE_SERVICE: Final = re.compile(r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR)")
 
 
 def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:
@@ -73,6 +75,8 @@ def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:
     for name, value in sorted(environ.items()):
         upper = plain(name).upper().replace("-", "_")
         if name.upper() in known or _OF_OTHERS.fullmatch(name) or re.match(r"(tcp|udp|sctp)://", value):
+            continue
+        if _OF_THE_SERVICE.fullmatch(name):
             continue
         if upper.startswith(PREFIX):
             near = difflib.get_close_matches(upper, known, n=1, cutoff=0.75)

@@ -244,7 +244,9 @@ class Runs:
 def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran:
     job = performance.run.job
     reason = outcome.reason
-    if settled.status == "cancelled" and outcome.event != "expired":
+    if settled.status == "done":
+        reason = None
+    elif settled.status == "cancelled" and outcome.event != "expired":
         reason = "operator"
     elif settled.status == "dead" and outcome.event == "failed":
         reason = "attempts"

@@ -111,7 +111,7 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
         attempt=run.job.attempt,
         event=outcome.event,
         status=status.value,
-        reason=reason,
+        reason=None if status is Status.DONE else reason,
         error=outcome.error,
         due_in_s=None if wait is None else sum(wait) / 2,
         due_between_s=wait,

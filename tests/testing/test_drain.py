@@ -72,6 +72,15 @@ def test_the_last_attempt_as_run_foretells(conn: psycopg.Connection[Any]) -> Non
     assert run_job(job, attempt=2).status == second.status
 
 
+def test_a_done_job_has_no_reason_even_if_it_keeps_a_result(conn: psycopg.Connection[Any]) -> None:
+    @handler("drain.sum", result_for=60)
+    async def add(a: int, b: int) -> int:
+        return a + b
+
+    add.enqueue(conn, 1, 2)
+    assert [(ran.status, ran.reason) for ran in (*drain(conn), run_job(add.new_job(1, 2)))] == [("done", None)] * 2
+
+
 def test_what_is_later_stays_unless_asked_for_and_queues_are_kept_apart(conn: psycopg.Connection[Any]) -> None:
     seen: list[int] = []
 

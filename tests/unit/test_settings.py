@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import secrets
 from supervisor.settings import QueueWeight, Settings, document, parse_queues, unknown_variables
+from supervisor.worker import preload_names
 
 PASSWORDS = [
     "p@ssw0rd!",
@@ -133,6 +134,13 @@ def test_a_variable_that_kubernetes_set_is_recognised(monkeypatch: pytest.Monkey
     monkeypatch.setenv("SUPERVISOR_HEALTH_PORT", "tcp://10.0.0.7:9090")
     [line] = problems()
     assert "enableServiceLinks: false" in line
+
+
+def test_the_variables_that_the_service_sets_itself_are_not_told() -> None:
+    own = [value for name, value in vars(preload_names).items() if name.endswith("_VARIABLE")]
+    assert own
+    assert unknown_variables(dict.fromkeys(own, "[]")) == []
+    assert len(unknown_variables({"_SUPERVISOR_LEASE_S": "5"})) == 1
 
 
 def test_misspelt_variables_are_told_and_strangers_are_not() -> None:
