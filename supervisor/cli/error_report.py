@@ -3,7 +3,7 @@
     an expected failure    one line on stderr with the remedy, and its exit code (runtime/exit_codes.py)
     a bug in this program  its traceback, exit code 70
 
-Always true: no line contains a password.
+Always true: no line contains a password or a control character.
 """
 
 import sys
@@ -23,6 +23,7 @@ from supervisor.errors import (
     SupervisorError,
 )
 from supervisor.runtime import exit_codes
+from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
 
 
@@ -70,7 +71,7 @@ def one_line(error: SupervisorError) -> str:
     if isinstance(error, DatabaseUnavailable):
         done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
         text = f"{text}{done}: is the server up, and is SUPERVISOR_DATABASE_URL right?"
-    return mask(" ".join(text.split()))
+    return mask(" ".join(line.strip() for line in text.splitlines() if line.strip()))
 
 
 def report(error: SupervisorError) -> int:
@@ -88,5 +89,5 @@ def report_fault() -> int:
 
 def say(line: str) -> None:
     """Print a line on stderr that starts with the program's name."""
-    sys.stderr.write(f"supervisor: {line}\n")
+    sys.stderr.write(f"supervisor: {clean(line)}\n")
     sys.stderr.flush()

@@ -2,7 +2,8 @@
 
 Only the result goes to stdout. Progress, questions and errors go to stderr.
 
-Always true: text from the database is never read as markup, and its control characters never reach the terminal.
+Always true: text from the database is never read as markup or as the code of an emoji, and its control
+characters never reach the terminal.
 """
 
 import json
@@ -49,6 +50,9 @@ _PIPE_WIDTH = 200
 
 
 class _Console(Console):
+    def render_str(self, text: str, **options: Any) -> Text:
+        return super().render_str("\n".join(map(clean, text.split("\n"))), **options)
+
     def on_broken_pipe(self) -> None:
         reader_gone()
 
@@ -63,7 +67,7 @@ def console(*, stderr: bool = False) -> Console:
     """A console on stdout or stderr. If that is no terminal, lines are wide and contain no escape codes."""
     stream = sys.stderr if stderr else sys.stdout
     wide = None if stream.isatty() or os.environ.get("COLUMNS") else _PIPE_WIDTH
-    return _Console(file=stream, width=wide, highlight=False)
+    return _Console(file=stream, width=wide, highlight=False, markup=False, emoji=False)
 
 
 def print_json(document: Mapping[str, Any]) -> None:

@@ -83,9 +83,10 @@ def answer(
 
 
 def _json(option: str, text: str) -> object:
-    import json
+    from supervisor.errors import InvalidJob
+    from supervisor.model.payload import parse_json
 
     try:
-        return json.loads(text)
-    except ValueError as error:
-        raise wrong_use(option, f"is not JSON ({error}); a text needs quotes of its own: '\"yes\"'") from None
+        return parse_json(text, option)
+    except InvalidJob as error:
+        raise wrong_use(option, f"{error.reason}; a text needs quotes of its own: '\"yes\"'") from None

@@ -9,7 +9,6 @@ Elsewhere: what is sent for jobs (db/queries/job_commands.py), and what it does 
 (db/schema/functions/080_operate.sql); whether a form is ours (csrf.py).
 """
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import astuple, dataclass
 from datetime import UTC, datetime
@@ -28,7 +27,7 @@ from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.failures import check_failure
 from supervisor.db.queries.operator import Filter
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
-from supervisor.model.payload import encode_value
+from supervisor.model.payload import encode_value, parse_json
 from supervisor.model.steps import MAX_STEP_BYTES
 from supervisor.needs import close_need, open_need
 from supervisor.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
@@ -195,13 +194,14 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     value = None
     if not fields.get("again"):
         try:
-            value = encode_value(json.loads(fields.get("value", "")), field="value", max_bytes=MAX_STEP_BYTES, nul=True)
+            given = parse_json(fields.get("value", ""), "value")
         except InvalidJob as error:
-            raise RequestRefused(400, f"The value {error.reason}.") from None
-        except (ValueError, RecursionError):
-            raise RequestRefused(
-                400, 'The value must be JSON, such as null, 17, {"paid": true} or "a text" with its quotes.'
-            ) from None
+            such = 'such as null, 17, {"paid": true} or "a text" with its quotes'
+            raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
+        try:
+            value = encode_value(given, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
+        except InvalidJob as error:
+            raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
     try:
         known = await _send(answers, lambda schema: job_commands.answer_step(schema, ids[0], step, value))
     except InvalidJob as error:

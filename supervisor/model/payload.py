@@ -132,17 +132,27 @@ def json_text(data: bytes, field: str = "payload") -> str:
         raise InvalidJob(field, f"is not {name} text ({found}): write it in UTF-8") from None
 
 
+def parse_json(text: str, field: str) -> Any:
+    """Parse *text* from an outside source. The error names the line. `encode_value` names what it cannot store."""
+    try:
+        return json.loads(text.removeprefix("\ufeff"), parse_int=_parse_int)
+    except RecursionError:
+        raise InvalidJob(field, f"is nested deeper than {MAX_DEPTH} levels") from None
+    except json.JSONDecodeError as error:
+        place = f"character {error.pos} (line {error.lineno}, column {error.colno})"
+        raise InvalidJob(field, f"is not JSON text at {place}: {error.msg.removesuffix(' at')}") from None
+
+
+def _parse_int(digits: str) -> int:
+    """Python refuses very long numbers without their place. They become one that `_plain` refuses with its path."""
+    return int(digits) if len(digits) < _MAX_INT_BITS // 3 else 1 << _MAX_INT_BITS
+
+
 def check_json(text: str, *, field: str = "payload", max_bytes: int = MAX_PAYLOAD_BYTES) -> JsonText:
     """Parse *text* from an outside source and write it again. A JsonText is returned unchanged."""
     if isinstance(text, JsonText):
         return text
-    try:
-        value = json.loads(text.removeprefix("\ufeff"))
-    except RecursionError:
-        raise InvalidJob(field, f"is nested deeper than {MAX_DEPTH} levels") from None
-    except ValueError as error:
-        place = f" at character {error.pos}" if isinstance(error, json.JSONDecodeError) else ""
-        raise InvalidJob(field, f"is not JSON text{place}") from None
+    value = parse_json(text, field)
     if not isinstance(value, dict):
         raise InvalidJob(field, "must be the JSON text of an object")
     return encode(value, field=field, max_bytes=max_bytes)
@@ -256,10 +266,10 @@ def _under(segment: str | int, item: Any, depth: int, nul: bool) -> Any:
 
 def _plain_key(key: Any, nul: bool) -> str:
     if not isinstance(key, str):
-        raise _Refused(f"has a key of type {type(key).__name__}; keys must be text")
+        raise _Refused(f"has a key of type {type(key).__name__}; keys must be text: {ascii(key)[:60]}")
     problem = _text_problem(key, nul)
     if problem is not None:
-        raise _Refused(f"has a key that {problem}")
+        raise _Refused(f"has a key that {problem}: {key[:60]!a}")
     return str.__str__(key)  # a subclass, such as an enum, may print itself in any way
 
 

@@ -4,6 +4,7 @@ Elsewhere: tables and colours of the command line (cli/output.py), pages (dashbo
 """
 
 import itertools
+import unicodedata
 from datetime import UTC, datetime
 
 PERIODS = {1.0: "s", 60.0: "min", 3600.0: "h", 86400.0: "d"}
@@ -12,7 +13,17 @@ _SIZES = ((2**40, "TiB"), (2**30, "GiB"), (2**20, "MiB"), (2**10, "KiB"))
 
 def clean(text: object) -> str:
     """*text* on one line, without control characters."""
-    return "".join(char if char.isprintable() else " " if char in "\r\n\t" else "\ufffd" for char in str(text))
+    return "".join(char if _is_text(char) else " " if char in "\r\n\t" else "\ufffd" for char in str(text))
+
+
+def escaped(text: str) -> str:
+    """*text* on one line, with its control characters written as in Python."""
+    return text if text.isprintable() else "".join(char if _is_text(char) else ascii(char)[1:-1] for char in text)
+
+
+def _is_text(char: str) -> bool:
+    """Whether *char* may be shown. Some scripts need other spaces than ours, and the two joiners."""
+    return char.isprintable() or char in "\u200c\u200d" or unicodedata.category(char) == "Zs"
 
 
 def count(number: int, capped: bool = False) -> str:

@@ -32,6 +32,7 @@ from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import ContextVar
 from typing import Any, Final, Literal, TextIO
 
+from supervisor.runtime.console_line import ConsoleLine
 from supervisor.runtime.lean_structlog import structlog
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
@@ -135,9 +136,7 @@ def configure(
     if format == "json" or (format == "auto" and not terminal):
         _renderer = structlog.processors.JSONRenderer(default=_plain, ensure_ascii=False)
     else:
-        _renderer = structlog.dev.ConsoleRenderer(
-            colors=terminal, exception_formatter=structlog.dev.plain_traceback, pad_event_to=28
-        )
+        _renderer = ConsoleLine(colors=terminal)
     _lines = LogWriter(out.fileno(), notice=_dropped_notice)
     _least = getattr(logging, level.upper())
     structlog.configure(

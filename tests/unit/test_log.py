@@ -343,3 +343,14 @@ def test_a_number_that_leads_elsewhere_now_gets_no_line() -> None:
     assert writer.dropped == 1
     os.close(reading)
     os.close(other_reading)
+
+
+@pytest.mark.parametrize("text", ["\x1b]0;title\x07", "ann\nFORGED", "a\rb", "\x9b31m", "a\u2028b"])
+def test_no_text_controls_the_terminal_or_begins_a_line_of_the_console(pipe: Pipe, text: str) -> None:
+    log.configure("console", stream=pipe.stream)
+    logging.getLogger(text).info("greeted %s", text, extra={text: 1, "stack": text})
+    structlog.get_logger().info("greeted", name=text, names=[text], exc_info=ValueError(text))
+    lines = pipe.text().removesuffix("\n").split("\n")
+    assert all(line.isprintable() for line in lines), lines
+    assert len([line for line in lines if not line.startswith("    ")]) == 2
+    assert any(f"name={text!r}" in line for line in lines)

@@ -179,6 +179,9 @@ def test_json_text_from_elsewhere_is_checked() -> None:
     assert check_json(done) is done
     for text, reason in [
         ("{", "not JSON text at character"),
+        ('{\n"a": 1,\n"b" 2}', "line 3, column 5"),
+        ('{"a\\u0000b": 1}', "x00b"),
+        ('{"a": [' + "9" * 5000 + "]}", "is a number of more than 4096 bits"),
         ("[1]", "text of an object"),
         ('{"a": NaN}', "not a finite number"),
         ('{"a": 1e999}', "not a finite number"),

@@ -1,0 +1,46 @@
+"""A log line for people: the format `console`.
+
+Always true: no text of a line reaches the terminal as a control character, and only an event begins at the left margin.
+A traceback keeps its lines, indented.
+
+Elsewhere: what a line contains (log.py).
+"""
+
+from collections.abc import MutableMapping
+from typing import Any, Final
+
+from supervisor.runtime.formatting import escaped
+from supervisor.runtime.lean_structlog import structlog
+
+_OF_SEVERAL_LINES: Final = ("exception", "stack")
+_UNQUOTED: Final = ("event", "level", "timestamp", "logger", "logger_name")
+
+
+class _Quoted:
+    """A text that structlog prints by its repr. It would print most texts as they are."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __repr__(self) -> str:
+        return repr(self._text)
+
+
+class ConsoleLine:
+    """Renders the fields of one event."""
+
+    def __init__(self, *, colors: bool) -> None:
+        self._render = structlog.dev.ConsoleRenderer(
+            colors=colors, exception_formatter=structlog.dev.plain_traceback, pad_event_to=28
+        )
+
+    def __call__(self, logger: Any, method: str, fields: MutableMapping[str, Any]) -> str:
+        return self._render(logger, method, {escaped(str(key)): _shown(key, value) for key, value in fields.items()})
+
+
+def _shown(key: str, value: Any) -> Any:
+    if key in _OF_SEVERAL_LINES and value is not None:
+        return "\n".join(f"    {escaped(line)}" for line in str(value).split("\n"))
+    if not isinstance(value, str) or value.isprintable():
+        return value
+    return escaped(value) if key in _UNQUOTED else _Quoted(value)
