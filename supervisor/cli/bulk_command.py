@@ -15,21 +15,18 @@ Elsewhere: the commands (job_commands.py); which jobs (selection.py); confirmati
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from inspect import Parameter, Signature, signature
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import typer
 
+from supervisor.cli import plan
 from supervisor.cli.error_report import say
-from supervisor.cli.matching_jobs import JobCommand, carry_out, look
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema, Yes
+from supervisor.cli.matching_jobs import JobCommand, MatchingJobs, carry_out, look
+from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
 from supervisor.cli.selection import JobSelection, choices
 from supervisor.runtime import exit_codes
-
-if TYPE_CHECKING:
-    from supervisor.db.queries.operator import Filter
-    from supervisor.settings import Settings
 
 _NAMED = 10
 
@@ -41,6 +38,7 @@ class How:
     """The options that say how a command is carried out. Each field is an option."""
 
     dry_run: DryRun = False
+    plan: Plan = None
     yes: Yes = False
     database_url: DatabaseUrl = None
     schema: Schema = None
@@ -91,14 +89,23 @@ def _give(given: JobCommand, selection: JobSelection, how: How) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import load
 
-    wanted = selection.filter(given.statuses)
+    ids, wanted = selection.ids, selection.filter(given.statuses)
+    unplanned: set[int] = set()
+    if how.plan is not None and not how.dry_run:
+        planned = plan.read(how.plan)
+        if wanted is None:
+            ids, unplanned = sorted(planned.intersection(ids or ())), set(ids or ()) - planned
+        else:
+            wanted = replace(wanted, among=planned)
     settings = load(database_url=how.database_url, schema=how.schema)
     if how.dry_run and wanted is not None:
-        _say_found(given, settings, wanted, as_json=how.as_json)
+        _say_found(given, look(settings, wanted, how.plan), as_json=how.as_json)
         return
-    if not how.dry_run and given.instead(settings, selection.ids, wanted, as_json=how.as_json):
+    if not how.dry_run and given.instead(settings, ids, wanted, as_json=how.as_json):
         return
-    missing = carry_out(given, settings, selection.ids, wanted, yes=how.yes, dry_run=how.dry_run)
+    missing = sorted(unplanned.union(carry_out(given, settings, ids, wanted, yes=how.yes, dry_run=how.dry_run)))
+    if how.plan is not None and how.dry_run:
+        plan.write(how.plan, sorted(set(ids or ()).difference(missing, given.left)))
     if how.as_json:
         output.print_json({**given.document(), "missing": missing})
     else:
@@ -106,16 +113,15 @@ def _give(given: JobCommand, selection: JobSelection, how: How) -> None:
         if given.left:
             say(f"left alone: {_some(given.left)}: {given.why_left}")
         if missing:
-            say(f"{given.unfit}: {_some(missing)}")
+            say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(missing)}")
     if missing or given.left:
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _say_found(given: JobCommand, settings: Settings, wanted: Filter, *, as_json: bool) -> None:
+def _say_found(given: JobCommand, found: MatchingJobs, *, as_json: bool) -> None:
     """Print which jobs match the filter, for --dry-run."""
     from supervisor.cli import output
 
-    found = look(settings, wanted)
     if as_json:
         output.print_json({"jobs": found.total, "more": found.more, "first": found.first})
     else:

@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeAlias
 
 import typer
 
+from supervisor.cli import plan
+
 if TYPE_CHECKING:
     from rich.console import Console
 
@@ -100,15 +102,19 @@ class MatchingJobs(NamedTuple):
         return f"{output.count(self.total, self.more)} jobs{some if self.first else ''}"
 
 
-def look(settings: Settings, wanted: Filter) -> MatchingJobs:
-    """Find the jobs that a command with this filter would reach."""
+def look(settings: Settings, wanted: Filter, plan_file: str | None) -> MatchingJobs:
+    """Find the jobs that a command with this filter would reach. Write all their ids to *plan_file*, if it is given."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli.common import connection
     from supervisor.db.queries import job_commands
 
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
-        return _found(adapter, settings.schema_, wanted, adapter.run(job_commands.last_id(settings.schema_)))
+        if plan_file is None:
+            return _found(adapter, settings.schema_, wanted, adapter.run(job_commands.last_id(settings.schema_)))
+        ids = adapter.run(job_commands.all_matching(settings.schema_, wanted))
+    plan.write(plan_file, ids)
+    return MatchingJobs(len(ids), ids[:_NAMED], False)
 
 
 def carry_out(

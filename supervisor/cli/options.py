@@ -18,6 +18,14 @@ Schema = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be changed, and change nothing.")]
+Plan = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE",
+        help="With --dry-run: write the ids that would be changed to FILE. Without it: change no others than these.",
+        show_default=False,
+    ),
+]
 QueueFilter = Annotated[str | None, typer.Option("--queue", help="Only jobs of this queue.", show_default=False)]
 KindFilter = Annotated[str | None, typer.Option("--kind", help="Only jobs of this kind.", show_default=False)]
 FailureFilter = Annotated[

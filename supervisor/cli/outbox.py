@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema, Yes
+from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
@@ -112,12 +112,13 @@ def replay(
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
+    plan: Plan = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Put parked events back into the outbox, in their old order. Later events of their keys follow them."""
-    _change("replay", "put back", ids, every, topic, yes, dry_run, database_url, schema, as_json)
+    _change("replay", "put back", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
 
 
 def drop(
@@ -126,12 +127,13 @@ def drop(
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
+    plan: Plan = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Delete parked events, so that they are never published. Later events of their keys are published."""
-    _change("drop", "dropped", ids, every, topic, yes, dry_run, database_url, schema, as_json)
+    _change("drop", "dropped", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
 
 
 def _change(
@@ -142,11 +144,12 @@ def _change(
     topic: str | None,
     yes: bool,
     dry_run: bool,
+    plan_file: str | None,
     database_url: str | None,
     schema: str | None,
     as_json: bool,
 ) -> None:
-    from supervisor.cli import output
+    from supervisor.cli import output, plan
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say, wrong_use
     from supervisor.db.queries import outbox as outbox_sql
@@ -156,11 +159,16 @@ def _change(
         raise wrong_use("[ID]...", "or --all is needed, and not both; --topic needs --all")
     act: Callable[[Connection, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
     settings = load(database_url=database_url, schema=schema)
+    planned = None if plan_file is None or dry_run else plan.read(plan_file)
+
+    def allowed(some: list[int]) -> list[int]:
+        return [one for one in some if planned is None or one in planned]
+
     touched: list[int] = []
     missing: list[int] = []
     with connection(settings, dry_run=dry_run) as conn, refusals(settings.schema_):
         if ids:
-            touched = act(conn, settings.schema_, ids)
+            touched = act(conn, settings.schema_, allowed(ids))
             missing = sorted(set(ids) - set(touched))
         else:
             if not yes and not dry_run:
@@ -170,8 +178,10 @@ def _change(
             while batch := _ids(
                 outbox_sql.events(conn, settings.schema_, "parked", topic=topic, after=after, limit=_BATCH)
             ):
-                touched += act(conn, settings.schema_, batch)
+                touched += act(conn, settings.schema_, allowed(batch))
                 after = batch[-1]
+    if plan_file is not None and dry_run:
+        plan.write(plan_file, touched)
     if as_json:
         output.print_json({done.replace(" ", "_"): len(touched), "missing": missing})
     else:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import typer
 
@@ -37,14 +37,7 @@ def _ids(adapter: PsycopgAdapter, schema: str, ids: list[int] | None, wanted: Fi
 
     if wanted is None:
         return sorted(set(ids or ()))
-    found: list[int] = []
-
-    def page(some: list[int]) -> Any:
-        found.extend(some)
-        yield from ()
-
-    adapter.run(job_commands.for_each(schema, wanted, adapter.run(job_commands.last_id(schema)), page))
-    return found
+    return adapter.run(job_commands.all_matching(schema, wanted))
 
 
 def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, count: int, *, as_json: bool) -> None:

@@ -60,6 +60,17 @@ def for_each(schema: str, wanted: Filter, upto: int, command: Callable[[list[int
                 yield from command(ids)
 
 
+def all_matching(schema: str, wanted: Filter) -> Operation[list[int]]:
+    """The ids of all jobs that match *wanted* now, in their order."""
+    upto = yield from last_id(schema)
+    found: list[int] = []
+    after: int | None = 0
+    while after is not None:
+        ids, after = yield from matching(schema, wanted, after=after, upto=upto, most=_COUNTED_AT_ONCE)
+        found += ids
+    return found
+
+
 def for_ids(ids: Sequence[int], command: Callable[[list[int]], Operation[Any]]) -> Operation[None]:
     """Apply *command* to the jobs with these *ids*, page by page."""
     for start in range(0, len(ids), PAGE):
@@ -70,6 +81,9 @@ def matching(
     schema: str, wanted: Filter, *, after: int, upto: int, most: int
 ) -> Operation[tuple[list[int], int | None]]:
     """Return the next ids above *after* that match *wanted*, and the id from which to go on. None: all is read."""
+    if wanted.among is not None:
+        ids, edge = yield from matching(schema, replace(wanted, among=None), after=after, upto=upto, most=most)
+        return [one for one in ids if one in wanted.among], edge
     if wanted.failure is not None:
         [row] = yield from ask(
             schema,

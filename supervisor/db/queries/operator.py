@@ -60,6 +60,7 @@ class Filter:
         older_s: Only jobs that were enqueued longer ago than this, in seconds.
         key: Only jobs with this unique, ordering, concurrency or rate key.
         failure: Only jobs with this failure (failures.py). Commands reach only those of them that are dead.
+        among: Only jobs with one of these ids. This is for commands, not for lists.
     """
 
     statuses: tuple[str, ...]
@@ -69,6 +70,7 @@ class Filter:
     older_s: float | None = None
     key: str | None = None
     failure: str | None = None
+    among: frozenset[int] | None = None
 
     def parameters(self) -> dict[str, object]:
         return {
