@@ -204,8 +204,8 @@ def test_a_bad_traceparent_harms_no_job(db: Database, traced: Traced, file: Path
     states = [SENDER, SENDER]
     odd = enqueue(db, "o.sync", headers={"traceparent": SENDER, "tracestate": ["=", states]})[0]
     deep = db.value(
-        "select id from supervisor.enqueue('o.sync', headers => ('{\"traceparent\": ' || repeat('[', 5000)"
-        " || repeat(']', 5000) || '}')::jsonb)"
+        "insert into supervisor.job (kind, headers) values ('o.sync', ('{\"traceparent\": ' || repeat('[', 5000)"
+        " || repeat(']', 5000) || '}')::jsonb) returning id"
     )
     wait_done(db, len(BAD) + 2)
     assert one.stop() == exit_codes.OK

@@ -6,7 +6,8 @@ Rows and indexes hold the values that are defined here, so changing one needs a 
 from typing import Final, NamedTuple
 
 from supervisor.model.backoff import JITTER
-from supervisor.model.steps import PARENT_HEADER
+from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
+from supervisor.model.steps import MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -71,6 +72,12 @@ PLACEHOLDERS: Final = {
     ),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
+    "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
+    "max_headers_bytes": str(MAX_HEADERS_BYTES),
+    "max_step_bytes": str(MAX_STEP_BYTES),
+    "max_depth": str(MAX_DEPTH),
+    "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
+    "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for number, name in enumerate(GATES, 1)},
     "step_gate": str(STEP_GATE),
@@ -79,6 +86,7 @@ PLACEHOLDERS: Final = {
     "turn_gate": str(TURN_GATE),
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
+    "round_header": f"'{ROUND_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",
     "timer_step": f"'{TIMER_STEP}'",
     "cancelled_gate": str(CANCELLED_GATE),

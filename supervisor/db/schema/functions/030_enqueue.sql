@@ -7,7 +7,7 @@ create or replace function {schema}.problem(
     p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_both boolean,
     p_max_attempts integer, p_max_crashes integer, p_timeout_s float8, p_unique_key text, p_on_conflict text, p_headers jsonb
 ) returns text
-language sql immutable as $fn$
+language sql stable as $fn$
     select case
         when p_both then 'give run_at or delay, not both'
         when p_on_conflict is null or p_on_conflict not in ('skip', 'replace', 'raise')
@@ -28,6 +28,10 @@ language sql immutable as $fn$
         when p_max_attempts < 1 then 'max_attempts is ' || p_max_attempts::text || ', must be at least 1'
         when p_max_crashes < 0 then 'max_crashes is ' || p_max_crashes::text || ', must be at least 0'
         when p_timeout_s <= 0 or p_timeout_s = 'NaN' then 'timeout must be above 0'
+        when p_timeout_s > 31622400 then 'timeout must be at most 366 days'
+        when greatest(p_max_attempts, p_max_crashes) > 32767 then 'max_attempts and max_crashes must be at most 32767'
+        else coalesce({schema}.json_problem('payload', p_payload, {max_payload_bytes}),
+                      {schema}.json_problem('headers', p_headers, {max_headers_bytes}))
     end
 $fn$;
 
@@ -506,6 +510,8 @@ begin
            = '{skip,hold,object,object}'
        and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
        and 128 >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
+       and 32767 >= greatest(enqueue.max_attempts, enqueue.max_crashes)
+       and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
        and enqueue.priority between -100 and 100 then
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers)
@@ -521,6 +527,7 @@ begin
         enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at,
         enqueue.run_at is not null and enqueue.delay is not null, enqueue.max_attempts, enqueue.max_crashes,
         extract(epoch from enqueue.timeout)::float8, enqueue.unique_key, enqueue.on_conflict, enqueue.headers);
+    v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
     v_more := num_nonnulls(
         enqueue.ordering_key, nullif(enqueue.on_dead, 'next'), enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key,
         enqueue.rate_limit, enqueue.rate_period, enqueue.after, nullif(enqueue.after_failed, 'hold'), enqueue.unique_for,
@@ -652,11 +659,11 @@ begin
         enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
         select format('job %s: %s', p.ord, p.problem) into v_problem from (
             select e.ordinality as ord,
-                   {schema}.problem(
+                   coalesce({schema}.problem(
                        x.kind, coalesce(e.value -> 'payload', '{}'), x.queue, x.priority,
                        coalesce(x.run_at, v_now + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
                        x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
-                       coalesce(e.value -> 'headers', '{}')) as problem
+                       coalesce(e.value -> 'headers', '{}')), {schema}.delay_problem(x.delay)) as problem
               from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
              cross join lateral jsonb_to_record(e.value) as x (
                    kind text, queue text, priority integer, run_at timestamptz, delay float8, max_attempts integer,
@@ -865,6 +872,7 @@ begin
         {schema}.problem(c.kind, coalesce(enqueue_batch.callback -> 'payload', '{}'), c.queue, c.priority, v_run_at,
                          c.run_at is not null and c.delay is not null, c.max_attempts, c.max_crashes, c.timeout, c.unique_key,
                          coalesce(c.on_conflict, 'skip'), coalesce(enqueue_batch.callback -> 'headers', '{}')),
+        {schema}.delay_problem(c.delay),
         {schema}.options_problem(c.unique_key, c.ordering_key, c.on_dead, c.concurrency_key, c.concurrency_limit, c.rate_key,
                                  c.rate_limit, c.rate_period, c.after, c.after_failed, c.unique_for, c.unique_states, c.start_within,
                                  c.rate_cost, c.fair_key, c.fair_weight),

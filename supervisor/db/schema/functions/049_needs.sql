@@ -414,6 +414,9 @@ begin
     if p_for is null or p_for <= interval '0' or p_for > interval '31 days' then
         raise exception 'a need can be closed for up to 31 days' using errcode = '22023';
     end if;
+    if octet_length(p_by) > 200 then
+        raise exception 'by must be at most 200 bytes long, not %', octet_length(p_by) using errcode = '22023';
+    end if;
     perform {schema}.lock_need(p_name);
     v_now := clock_timestamp();
     v_open := not exists (select from {schema}.need n where n.name = p_name and n.state = 'closed');

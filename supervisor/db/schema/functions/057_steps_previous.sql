@@ -13,16 +13,56 @@ begin
 end
 $fn$;
 
+-- beyond_previous: why release 0.2.0 would go another way through a job's steps than the run that stored them; null if
+-- it would not. For steps_of, and for people who want to go back (docs/upgrades.md).
+--
+-- That release finds a step by its name and by how often the name has come, and knows nothing else of the journal.
+create or replace function {schema}.beyond_previous(p_id bigint) returns text
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select case when bool_or(s.origin !~ '^([^ ]+ ){3}$') then 'has steps in several tasks or threads'
+                when bool_or(s.name = {timer_step} or s.seen = 0) or count(*) filter (where s.state = 'waiting') > 1
+                    then 'has a time limit, a cancelled step or several waits at once'
+                when bool_or(s.state = 'failed' and s.kind in ('step', 'transaction') and s.again is null)
+                    then 'has caught the error of a step'
+                when bool_or(s.again = 'answer' or s.kind = 'jobs' and s.value::text like '{"apart"%')
+                    then 'has a value that is not stored with its step'
+                when bool_or(split_part(s.origin, ' ', 1) <> s.number::text or j.headers ? {round_header})
+                    then 'has begun some steps afresh' end
+      from {schema}.step s join {schema}.job j on j.id = s.job_id
+     where s.job_id = p_id and s.origin is not null
+$fn$;
+
 -- steps_of: the steps that a job has begun, in their order. A run reads them before its first one.
+--
+-- Moves    running -> queued, without a charge, if the caller could not follow the steps (beyond_previous). The job then
+--          waits for a newer worker, without a limit. The answer is one row without a place: it makes every step of the
+--          calling run raise before its function is called, and the run can store no end, whatever its handler catches.
 create or replace function {schema}.steps_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
-language sql stable as $fn$
-    select s.name, s.number, s.place, s.kind, s.state, s.value::text, s.failures
-      from {schema}.step s
-     where s.job_id = p_id
-       -- Release 0.2.0 takes a stored gather for one whose jobs are enqueued.
-       and (s.kind <> 'jobs' or s.jobs is not null or s.state in ('done', 'failed'))
-     order by s.place, s.name, s.number
+language plpgsql as $fn$
+declare
+    v_why text := {schema}.beyond_previous(p_id);
+begin
+    if v_why is null then
+        return query
+        select s.name::text, s.number, s.place, s.kind, s.state, s.value::text, s.failures
+          from {schema}.step s
+         where s.job_id = p_id
+           -- Release 0.2.0 takes a stored gather for one whose jobs are enqueued.
+           and (s.kind <> 'jobs' or s.jobs is not null or s.state in ('done', 'failed'))
+         order by s.place, s.name, s.number;
+        return;
+    end if;
+    perform from {schema}.job j
+      join {schema}.session s on s.id = j.lease
+     cross join lateral {schema}.settle(
+               j.lease, array[j.id], array[j.claims], array['unknown'],
+               array['release 0.2.0 cannot go on with this job, which ' || v_why || '. It waits for a service of a later release'],
+               array[null], array[null::float8], '{1}', '{300}', 0, null) as settled
+     -- The caller may have lost the job to a newer worker already.
+     where j.id = p_id and not exists (select from {schema}.parent p where p.id = s.parent and p.version not like '0.2.%');
+    return query select '', 0, null::integer, 'step', 'begun', null::text, 0;
+end
 $fn$;
 
 -- wait_step: let a running job wait in a step, or tell it that the wait is over.

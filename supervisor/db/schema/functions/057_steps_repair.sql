@@ -150,6 +150,7 @@ begin
     if p_again = (p_value is not null) then
         raise exception 'say either what the step returned, or that it must run again' using errcode = '22023';
     end if;
+    perform {schema}.check_value(p_value);
     perform from {schema}.dead_letter d where d.id = p_id for update;
     if not found then
         return;

@@ -204,6 +204,7 @@ begin
     elsif p_keep is null or p_keep not between interval '1 second' and interval '366 days' then
         raise exception 'a signal is kept for 1 second to 366 days' using errcode = '22023';
     end if;
+    perform {schema}.check_value(p_value);
     loop
         insert into {schema}.signal (name, value, expires_at) values (p_name, coalesce(p_value, 'null'), clock_timestamp() + p_keep)
             on conflict (name) do nothing;

@@ -1,7 +1,7 @@
 -- event_problem: describe what is wrong with a new event; null if nothing is. Internal.
 create or replace function {schema}.event_problem(p_topic text, p_payload jsonb, p_key text, p_headers jsonb) returns text
-language sql immutable as $fn$
-    select case
+language sql stable as $fn$
+    select coalesce(case
         when p_topic is null or octet_length(p_topic) not between 1 and 255
             then 'topic must be 1 to 255 bytes long, not ' || coalesce(octet_length(p_topic)::text, 'null')
         when octet_length(p_key) not between 1 and 1024
@@ -18,7 +18,7 @@ language sql immutable as $fn$
                 when sum(octet_length(h.key) + octet_length(h.value)) > 65536
                     then 'headers must be at most 65536 bytes long, not ' || sum(octet_length(h.key) + octet_length(h.value))
             end from jsonb_each_text(p_headers) as h)
-    end
+    end, {schema}.json_problem('payload', p_payload, {max_payload_bytes}))
 $fn$;
 
 -- publish: add one event in the caller's transaction. Programs in every language can call it.

@@ -7,6 +7,9 @@ create or replace function {schema}.first_seen(p_consumer text, p_event_id text)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set enable_seqscan = off as $fn$
 begin
+    if (octet_length(p_consumer) between 1 and 128 and octet_length(p_event_id) between 1 and 512) is not true then
+        raise exception 'consumer must be 1 to 128 bytes long, and event_id 1 to 512' using errcode = '22023';
+    end if;
     if exists (select from {schema}.inbox_received r where r.consumer = p_consumer and r.event_id = p_event_id) then
         return false;
     end if;
