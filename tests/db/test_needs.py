@@ -201,3 +201,11 @@ def test_jobs_are_held_together_exactly_as_one_by_one(db: Database) -> None:
         "select count(*) from supervisor.job j join supervisor.need_job w on w.job_id = j.id"
         " group by (to_jsonb(j) || to_jsonb(w)) - '{id,job_id,created_at,since,payload}'::text[]"
     ) == [(48,)]
+
+
+def test_a_need_that_was_closed_for_a_time_is_forgotten_if_no_job_comes(db: Database) -> None:
+    close_need(db.connect(), "mail", for_=7200)
+    for seconds, expected in ((7000, "closed"), (3000, "closed"), (1000, None)):
+        later(db, seconds)
+        look(db)
+        assert state(db) == expected

@@ -27,7 +27,7 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
     """Name the rows that stay. This prunes the dead letters, so read the ledger first. A service must be running."""
     found = []
     # A need that was away when its last job ended is forgotten an hour later.
-    db.execute("update supervisor.need set since = since - interval '2 h', held_until = null")
+    db.execute("update supervisor.need set since = since - interval '2 h', held_until = held_until - interval '2 h'")
     db.execute("update supervisor.gate_note set at = least(at, now())")  # some are for deadlines an hour away
     until = time.monotonic() + deadline_s
     while any(_rows(db, table) for table in EMPTY) and time.monotonic() < until:

@@ -249,7 +249,7 @@ begin
     end if;
     if v_ids <> '{}' then
         v_in := {schema}.admit_needing(v_ids, p_name, v_now);
-    elsif v_need.state = 'watched' or v_need.since < v_now - interval '1 hour' and v_need.held_until is null then
+    elsif v_need.state = 'watched' or greatest(v_need.since, v_need.held_until) < v_now - interval '1 hour' then
         -- Forget the jobs that have ended, and those that have not lacked the need for an hour.
         delete from {schema}.need_job w
          where w.need = p_name and not w.waits
