@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
-from psycopg import pq
-from psycopg.conninfo import make_conninfo
+from psycopg import Connection, OperationalError, pq
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import SyncAdapter
@@ -30,6 +30,8 @@ from supervisor.errors import InvalidJob, NotExactlyOnce
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
+
+_IDENTITY: Final = "select current_database(), pg_postmaster_start_time()"
 
 
 def adapt(conn: object) -> DjangoAdapter | None:
@@ -52,6 +54,35 @@ def address(wrapper: Any) -> str:
     if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
         given["options"] = f"{given.get('options', '')} -c role={role}".strip()
     return make_conninfo(**given)
+
+
+def differs(wrapper: Any, other: str) -> str | None:
+    """How the database of *wrapper* differs from that of the address *other*, in words; None if it is the same.
+
+    Two hosts or ports may lead to one server, such as a pooler and a direct address. So then both servers are asked.
+    """
+    settings = wrapper.settings_dict
+    if not (settings["NAME"] or settings["OPTIONS"].get("service")):
+        return None  # Django reports that at the first query
+    addresses = (other, address(wrapper))
+    theirs, ours = ([conninfo_to_dict(one).get(key) or "" for key in ("host", "port", "dbname")] for one in addresses)
+    if theirs == ours or settings["NAME"] in (f"test_{theirs[2]}", settings["TEST"].get("NAME")):
+        return None
+    names = " and ".join(
+        f"{name!r} at {host or 'the default host'}:{port or 5432}" for host, port, name in (theirs, ours)
+    )
+    if theirs[:2] != ours[:2] or not (theirs[2] and ours[2]):
+        try:
+            if len({_identity(one) for one in addresses}) == 1:
+                return None
+        except OperationalError:
+            return f"may name different databases, {names}, and one of them does not answer"
+    return f"name different databases: {names}"
+
+
+def _identity(conninfo: str) -> object:
+    with Connection.connect(conninfo, connect_timeout=2) as conn:
+        return conn.execute(_IDENTITY).fetchone()
 
 
 @contextmanager
@@ -93,12 +124,11 @@ def connected_like(conn: Any) -> Any:
 
     Only the settings of the project are read. Its apps need not be loaded.
     """
-    same = "select current_database(), pg_postmaster_start_time()"
-    wanted = conn.execute(same).fetchone()
+    wanted = conn.execute(_IDENTITY).fetchone()
     for wrapper in connections.all():
         if wrapper.vendor == "postgresql":
             with suppress(DatabaseError), wrapper.cursor() as cursor:
-                cursor.execute(same)
+                cursor.execute(_IDENTITY)
                 if cursor.fetchone() == wanted:
                     return wrapper
             wrapper.close()

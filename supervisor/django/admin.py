@@ -12,13 +12,16 @@ Elsewhere: the models (models.py); the service's own pages, with charts (supervi
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
-from django.db.models import Model, QuerySet
+from django.db.models import Model, Q, QuerySet, TextField
+from django.db.models.functions import Cast, Left
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path
@@ -49,6 +52,7 @@ else:
 
 MOST_COUNTED: Final = 10_000
 _MOST_BYTES: Final = 100_000
+_ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
 _ENDED: Final = (Status.DEAD, Status.CANCELLED)
 _LIVING: Final = (Status.QUEUED, Status.RUNNING)
 
@@ -131,10 +135,14 @@ class JobAdmin(QueueAdminBase):
     list_display_links = ("id", "kind_")
     list_filter = ("status", QueueListFilter)
     search_fields = ("kind",)
-    search_help_text = "An id, a kind, or a unique key"
+    search_help_text = "An id, a unique key, or a part of a kind"
     sortable_by = ()
     ordering = ("-id",)
     actions = ("retry", "cancel")
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
+        return super().get_queryset(request).defer("payload", "headers")
 
     @admin.display(description="kind")
     def kind_(self, job: Job) -> str:
@@ -159,13 +167,14 @@ class JobAdmin(QueueAdminBase):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], term: str
     ) -> tuple[QuerySet[Any], bool]:
-        """Search by what has an index, or is compared as a whole."""
+        """Search by all that the term can be: a number may be an id, a unique key or a part of a kind."""
         term = term.strip()
         if not term:
             return queryset, False
-        if term.isascii() and term.isdecimal() and int(term) < 2**63:
-            return queryset.filter(pk=int(term)), False
-        return queryset.filter(kind=term) | queryset.filter(unique_key=term), False
+        wanted = Q(kind__icontains=term) | Q(unique_key=term)
+        if term.isascii() and term.isdecimal() and len(term) < 20 and int(term) < 2**63:
+            wanted |= Q(pk=int(term))
+        return queryset.filter(wanted), False
 
     @admin.action(permissions=["change"], description="Retry selected dead or cancelled jobs")
     def retry(self, request: HttpRequest, queryset: Iterable[Any]) -> None:
@@ -189,12 +198,12 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="payload")
     def payload_(self, job: Job) -> str:
         """The payload as JSON."""
-        return _json(job.payload)
+        return _json(job, "payload")
 
     @admin.display(description="headers")
     def headers_(self, job: Job) -> str:
         """The headers as JSON."""
-        return _json(job.headers)
+        return _json(job, "headers")
 
     @method_decorator(csrf_protect)
     def change_view(
@@ -236,12 +245,20 @@ def _story(job: Any) -> list[dict[str, Any]]:
     ]
 
 
-def _json(value: Any) -> str:
-    if (key_id := key_of(value)) is not None:
-        return f"encrypted with key {clean(key_id)}"
-    text = json.dumps(value, indent=2, ensure_ascii=False, default=str)
+def _json(job: Job, column: str) -> str:
+    """The beginning of a column of JSON. What Python cannot read is shown as the database writes it."""
+    beginning = Left(Cast(column, TextField()), _MOST_BYTES + 1)
+    text = Job.objects.using(queue_alias()).filter(pk=job.pk).values_list(beginning, flat=True).first() or "null"
+    with suppress(RecursionError, ValueError):
+        value = json.loads(text)
+        if (key_id := key_of(value)) is not None:
+            return f"encrypted with key {clean(key_id)}"
+        text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
     if len(text) > _MOST_BYTES:
-        text = f"{text[:_MOST_BYTES]}... ({len(text)} characters)"
+        encrypted = _ENCRYPTED.match(text)
+        if encrypted:
+            return f"encrypted with key {clean(encrypted[1])}"
+        text = f"{text[:_MOST_BYTES]}... (more than {_MOST_BYTES} characters)"
     return format_html("<pre>{}</pre>", text)
 
 

@@ -25,10 +25,12 @@ class SupervisorConfig(AppConfig):
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:
-        """Register the system checks, and the receiver that runs after each `migrate`."""
+        """Register the system checks, and what is to follow each `migrate` and `flush`."""
         from supervisor.django.checks import check_queue, check_schema
+        from supervisor.django.flushing import extend_flush
         from supervisor.django.schema import after_migrate
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)
         post_migrate.connect(after_migrate, sender=self)
+        extend_flush()

@@ -28,6 +28,7 @@ from supervisor import adapters
 from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
+from supervisor.django import backport
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.declaration import FOR_JOBS, Task, options_of
 from supervisor.django.interface import (
@@ -36,7 +37,6 @@ from supervisor.django.interface import (
     TaskResult,
     TaskResultDoesNotExist,
     normalize_json,
-    task_enqueued,
 )
 from supervisor.django.interface import Task as AnyTask
 from supervisor.django.results import new_result, read, task_of
@@ -60,11 +60,14 @@ class Backend(BaseTaskBackend):
 
     def validate_task(self, task: AnyTask[..., Any]) -> None:
         """Raise InvalidTask if *task* cannot be enqueued. Django calls this where a task is defined, too."""
-        super().validate_task(task)
+        try:
+            super().validate_task(task)
+        except InvalidTask as error:
+            raise backport.error(InvalidTask, *error.args) from None
         try:
             NewJob(task.module_path, **job_options(self._job(task)))
         except InvalidJob as error:
-            raise InvalidTask(f"{task.module_path}: {error.field}: {error.reason}") from None
+            raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
         """Add a job for *task*, in the current transaction on the queue's database.
@@ -73,7 +76,9 @@ class Backend(BaseTaskBackend):
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:
-            raise InvalidTask(f"{task.module_path} is not a task, so workers would not find it: decorate the function")
+            raise backport.error(
+                InvalidTask, f"{task.module_path} is not a task, so workers would not find it: decorate the function"
+            )
         payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
         options = self._job(task)
         try:
@@ -81,14 +86,14 @@ class Backend(BaseTaskBackend):
                 options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
             job = enqueue(queue_connection(), task.module_path, payload, **options)
         except InvalidJob as error:
-            raise InvalidTask(f"{task.module_path}: {error.field}: {error.reason}") from None
+            raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
         if job.created and not _may_read(queue_alias(), queue_connection().settings_dict["USER"]):
             result = new_result(task, job.id, payload["args"], payload["kwargs"])
         else:
             result = self._result(job.id)
         if job.created:
             result = replace(result, task=task)
-            task_enqueued.send(type(self), task_result=result)
+            backport.send("task_enqueued", type(self), result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
@@ -99,7 +104,7 @@ class Backend(BaseTaskBackend):
         """
         text = str(result_id)
         if not (text.isascii() and text.isdecimal() and 0 < int(text) < _MOST):
-            raise TaskResultDoesNotExist(result_id)
+            raise backport.error(TaskResultDoesNotExist, result_id)
         return self._result(int(text))
 
     def check(self, **kwargs: Any) -> list[Any]:
@@ -112,7 +117,7 @@ class Backend(BaseTaskBackend):
         found: Any = adapters.of(queue_connection()).run(tasks_sql.job(queue_schema(None), job_id))
         task = task_of(found["kind"]) if found else None
         if found is None or task is None:
-            raise TaskResultDoesNotExist(str(job_id))
+            raise backport.error(TaskResultDoesNotExist, str(job_id))
         return read(found, task, self.alias)
 
     def _job(self, task: AnyTask[..., Any]) -> dict[str, Any]:

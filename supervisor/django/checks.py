@@ -6,35 +6,43 @@
     supervisor.E004   an option of a task backend does not exist or cannot be used
     supervisor.E005   django_tasks is not an installed app
     supervisor.W002   a setting SUPERVISOR_... does not exist
+    supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
+    supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
-Always true: only W001 queries the database.
+Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
 """
 
 from __future__ import annotations
 
+import re
+import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
+from supervisor.adapters.django import differs
 from supervisor.db.schema.migrate import Installed, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
-from supervisor.django.database import queue_alias
+from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.schema import belongs
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 
 if TYPE_CHECKING:
     from supervisor.django.backend import Backend
 
+_LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE READ", 4: "SERIALIZABLE"}  # of psycopg
+
 
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
-    return [*_check_database(), *_check_settings(), *_check_tasks()]
+    found = [*_check_database(), *_check_settings(), *_check_tasks(), *check_address()]
+    return [*found, *_check_level(_level_of_settings())]
 
 
 def _check_database() -> list[CheckMessage]:
@@ -83,6 +91,53 @@ def _check_tasks() -> list[CheckMessage]:
     return []
 
 
+def check_address() -> list[CheckMessage]:
+    """Check that the service is on the database to which the project adds its jobs."""
+    connection = queue_connection()
+    if connection.vendor != "postgresql" or not settings.names_database():
+        return []
+    from supervisor.settings import Settings
+
+    try:
+        url = Settings.load().database_url
+    except SettingsInvalid:
+        return []  # E002 reports it, and so does each command
+    difference = url and differs(connection, url.get_secret_value())
+    if not difference:
+        return []
+    return [
+        Warning(
+            f"SUPERVISOR_DATABASE_URL and DATABASES[{connection.alias!r}] {difference}. Workers on another database do "
+            "not see the jobs that the project enqueues.",
+            hint="Unset the variable: manage.py supervisor then uses the database of the project.",
+            id="supervisor.W004",
+        )
+    ]
+
+
+def _level_of_settings() -> str | None:
+    """The isolation level that DATABASES sets for the queue's database."""
+    connection = queue_connection()
+    options = connection.settings_dict["OPTIONS"] if connection.vendor == "postgresql" else {}
+    if "isolation_level" in options:
+        return _LEVELS.get(options["isolation_level"])
+    found = re.search(r"default_transaction_isolation=\W*(repeatable|serializable)", options.get("options", ""), re.I)
+    return found and ("SERIALIZABLE" if found[1].lower() == "serializable" else "REPEATABLE READ")
+
+
+def _check_level(level: str | None) -> list[CheckMessage]:
+    if level in (None, "READ COMMITTED") or "supervisor.django.transactions" not in sys.modules:  # job_atomic is unused
+        return []
+    return [
+        Warning(
+            f"The database {queue_alias()!r} has the isolation level {level}, at which job_atomic refuses its block.",
+            hint="If the block is right at READ COMMITTED, use job_atomic(job, read_committed=True), and silence this "
+            "check.",
+            id="supervisor.W005",
+        )
+    ]
+
+
 def check_backend(backend: Backend) -> list[CheckMessage]:
     """Check the options of one entry of TASKS."""
     from supervisor.django.declaration import KNOWN
@@ -108,10 +163,22 @@ def check_backend(backend: Backend) -> list[CheckMessage]:
 
 
 def check_schema(app_configs: Any = None, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check whether the schema in the database is the one of this release. A missing one is created by `migrate`."""
-    alias, schema = queue_alias(), queue_schema(None)
+    """Check what only the database knows."""
+    alias = queue_alias()
     if alias not in (databases or ()) or not belongs(alias):
         return []
+    found = _check_version(alias)
+    if _level_of_settings() is None:
+        _check_tasks()  # they import job_atomic, and Django runs checks in any order
+        with connections[alias].cursor() as cursor:
+            cursor.execute("select upper(current_setting('default_transaction_isolation'))")
+            found += _check_level(cursor.fetchone()[0])
+    return found
+
+
+def _check_version(alias: str) -> list[CheckMessage]:
+    """Check whether the schema in the database is the one of this release. A missing one is created by `migrate`."""
+    schema = queue_schema(None)
     with connections[alias].cursor() as cursor:
         cursor.execute("select to_regclass(%s) is not null", [f"{schema}.migration"])
         if not cursor.fetchone()[0]:

@@ -5,7 +5,8 @@ priority, run_after.
 
     OPTIONS of the backend  <  @task(...)  <  task.using(...)        each overrides those to its left
 
-`task` is Django's own decorator, with types for these options. It is the same one for all releases of Django.
+`task` does what Django's own decorator does, and takes these options with each release of Django and each backend.
+Other backends ignore them, so test settings may name the immediate or the dummy one.
 
 Always true: an option that does not exist is a TypeError where the task is defined.
 
@@ -14,7 +15,8 @@ Elsewhere: checking the values (backend.py); what the options do (docs/enqueue.m
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import (
@@ -32,7 +34,7 @@ from typing import (
     overload,
 )
 
-from supervisor.django import interface
+from supervisor.django import backport, immediate, interface
 
 if TYPE_CHECKING:
     from supervisor.django.running import TaskContext
@@ -106,6 +108,8 @@ FOR_HANDLERS: Final = KNOWN - {"headers", "on_conflict", "after", "after_failed"
 """The options that a worker must know before it runs the task."""
 DEFAULTS: Final[Mapping[str, Any]] = {"max_attempts": 1, "result_for": 86_400}
 """As with Django's own backends, a task that raises an exception has failed, and its result can be read."""
+_OF_DJANGO: Final = ("django.tasks.base", "django_tasks.base")
+_USUAL: Final = {"priority": 0, "queue_name": "default", "backend": "default", "takes_context": False}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False)
@@ -117,6 +121,7 @@ class Task(Plain[P, R]):
     def __init__(self, *, options: Mapping[str, Any] | None = None, **given: Any) -> None:
         names = interface.Task.__dataclass_fields__
         own = {**(options or {}), **{name: value for name, value in given.items() if name not in names}}
+        own.pop("enqueue_on_commit", None)  # older releases of django-tasks pass it; a job commits with its transaction
         check_names(own, KNOWN, "@task")
         object.__setattr__(self, "options", own)
         interface.Task.__init__(self, **{name: value for name, value in given.items() if name in names})
@@ -135,6 +140,35 @@ class Task(Plain[P, R]):
         given = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         chosen: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         return replace(self, options={**self.options, **options}, **chosen)
+
+    def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
+        """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""
+        with _mismatch():
+            return interface.Task.get_result(self, result_id)
+
+    async def aget_result(self, result_id: str) -> interface.TaskResult[P, R]:
+        """Do what `get_result` does, in async code."""
+        with _mismatch():
+            return await interface.Task.aget_result(self, result_id)
+
+    def call(self, *args: Any, **kwargs: Any) -> R:
+        """Run the function, as other backends do. Their context gets a `job`."""
+        from supervisor.django.running import TaskContext
+
+        if not (self.takes_context and args and type(args[0]).__module__ in _OF_DJANGO):
+            return interface.Task.call(self, *args, **kwargs)
+        job = immediate.job_of(self.module_path, self.queue_name)
+        context = TaskContext(task_result=args[0].task_result, job=job)
+        value = cast("Callable[..., R]", interface.Task.call)(self, context, *args[1:], **kwargs)
+        return cast("R", cast("immediate.Services", job.services).result) if value is None else value
+
+
+@contextmanager
+def _mismatch() -> Iterator[None]:
+    try:
+        yield
+    except interface.TaskResultMismatch as error:
+        raise backport.error(interface.TaskResultMismatch, *error.args) from None
 
 
 class Decorator(Protocol):
@@ -178,7 +212,7 @@ def task(
     **options: Unpack[TaskOptions],
 ) -> Decorator: ...
 def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
-    """Declare a function at the level of a module as a task: Django's `task`, with types for the options of jobs.
+    """Declare a function at the level of a module as a task: Django's `task`, with the options of jobs.
 
     Args:
         options: priority, queue_name, backend and takes_context as Django describes them, and those of TaskOptions.
@@ -187,8 +221,22 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         TypeError: An option does not exist.
         InvalidTask: An option, or the function, cannot be used.
     """
-    made = cast("Callable[..., Any]", interface.task)
-    return made(**options) if function is None else made(function, **options)
+    if "run_after" in options:
+        raise TypeError(
+            "@task got an unexpected option 'run_after': it is a point in time, so use using(run_after=...)"
+        )
+    given: dict[str, Any] = {**_USUAL, **options, "run_after": None}
+
+    def declare(func: Callable[..., Any]) -> Any:
+        wanted: Any = interface.task_backends[given["backend"]].task_class
+        if wanted.__module__ in _OF_DJANGO:
+            return Task(func=func, **given)
+        if issubclass(wanted, Task):
+            return wanted(func=func, **given)
+        ignored = KNOWN - wanted.__dataclass_fields__.keys()  # the backend needs its own class
+        return wanted(func=func, **{name: value for name, value in given.items() if name not in ignored})
+
+    return declare if function is None else declare(function)
 
 
 def check_names(options: Mapping[str, Any], known: frozenset[str], where: str) -> None:

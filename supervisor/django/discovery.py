@@ -1,27 +1,35 @@
 """Finds the tasks and handlers of a Django project.
 
-    import `tasks` of each installed app --> each @handler registers itself
-                                         --> each @task is found in the imported modules
+    import `tasks` of each installed app, and the URLs --> each @handler registers itself
+                                                       --> each @task is found in the imported modules
+    a job whose kind is the path of another task       --> its module is imported then
 
 Always true: a `tasks` module of the project that cannot be imported stops the service with the traceback. One of an
 installed package is skipped with a warning: packages bring such modules along for queues that are not installed here.
+A kind leads to an import only if the source of that module defines a function of this name and speaks of tasks.
 
 Elsewhere: the module that workers import (handlers.py); running a task (running.py).
 """
 
 from __future__ import annotations
 
+import re
 import sys
 import sysconfig
 from collections.abc import Iterator
+from functools import lru_cache
+from importlib import import_module
+from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from django.apps import AppConfig, apps
+from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
 from supervisor.errors import HandlersFailed
+from supervisor.model.finders import finders
 from supervisor.runtime.log import get_logger
 from supervisor.worker.registry import import_handlers
 
@@ -29,7 +37,7 @@ log = get_logger("handlers")
 
 
 def import_tasks() -> None:
-    """Import the `tasks` module of each installed app. Raises HandlersFailed."""
+    """Import the `tasks` module of each installed app, and the URLs with their views. Raises HandlersFailed."""
     for app in apps.get_app_configs():
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
@@ -40,6 +48,11 @@ def import_tasks() -> None:
             if not _is_installed(app) or not isinstance(error.__cause__, ImportError):
                 raise
             log.warning("tasks.skipped", module=name, reason=str(error.__cause__), did="went on without its tasks")
+    if urls := getattr(settings, "ROOT_URLCONF", None):
+        try:
+            import_module(urls)
+        except Exception as error:  # workers may lack what only the web servers need
+            log.warning("tasks.skipped", module=urls, reason=repr(error), did="went on without its tasks")
 
 
 def found_tasks() -> Iterator[Any]:
@@ -65,6 +78,38 @@ def declare_tasks() -> None:
 
         for task in found_tasks():
             declare(task)
+        finders.add(_declare_late)
+
+
+@lru_cache(maxsize=1000)  # each job of a kind that is no task would search again
+def _declare_late(kind: str) -> None:
+    """Make a handler of the task with the path *kind*, if there is one."""
+    from supervisor.django.interface import Task
+    from supervisor.django.running import declare
+
+    module, _, name = kind.rpartition(".")
+    try:
+        if module not in sys.modules and not _may_define(module, name):
+            return
+        found = vars(import_module(module)).get(name)
+        if issubclass(type(found), Task) and found is not None and found.module_path == kind and declare(found).entries:
+            log.warning("tasks.not_scheduled", kind=kind, remedy=f"import {module} in the tasks.py of an app")
+    except (Exception, SystemExit) as error:
+        log.error("tasks.skipped", module=module, reason=repr(error), did="put its jobs back", exc_info=error)
+
+
+def _may_define(module: str, name: str) -> bool:
+    """Whether the source of *module* may define the task *name*. It imports nothing: producers choose kinds."""
+    first, *rest = module.split(".")
+    spec = find_spec(first) if first.isidentifier() and first != "__main__" else None
+    for part in rest:
+        if spec is None or not spec.submodule_search_locations:
+            return False
+        spec = PathFinder.find_spec(part, list(spec.submodule_search_locations))
+    if spec is None or not (spec.origin or "").endswith(".py"):
+        return False
+    source = Path(spec.origin or "").read_text(errors="replace")
+    return "task" in source and re.search(rf"^\s*(async )?def {re.escape(name)}\b", source, re.MULTILINE) is not None
 
 
 def _is_installed(app: AppConfig) -> bool:

@@ -1,7 +1,7 @@
 """The handlers and tasks of a Django project. `manage.py supervisor` lets workers import this module.
 
-Importing it sets Django up if that is still to be done, imports the `tasks` module of each installed app, and makes a
-handler of each task. Tests that run jobs by `supervisor.testing.drain` import it too.
+Importing it sets Django up if that is still to be done, imports the `tasks` module of each installed app and the URLs,
+and makes a handler of each task. Tests that run jobs by `supervisor.testing.drain` import it too.
 """
 
 import django

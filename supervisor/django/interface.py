@@ -14,10 +14,10 @@ IN_DJANGO: Final = find_spec("django.tasks") is not None
 """Whether Django itself has tasks."""
 
 if TYPE_CHECKING or IN_DJANGO:
-    from django.tasks import TaskContext, TaskResult, TaskResultStatus, task
+    from django.tasks import TaskContext, TaskResult, TaskResultStatus, task, task_backends
     from django.tasks.backends.base import BaseTaskBackend
     from django.tasks.base import Task, TaskError
-    from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+    from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
     from django.tasks.signals import task_enqueued, task_finished, task_started
     from django.utils.json import normalize_json
 else:
@@ -26,15 +26,16 @@ else:
             "this release of Django has no tasks: install the package django-tasks, and add 'django_tasks' to "
             "INSTALLED_APPS"
         )
+    from django_tasks import task_backends
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, task
     from django_tasks.exceptions import InvalidTaskError as InvalidTask
-    from django_tasks.exceptions import TaskResultDoesNotExist
+    from django_tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
 
 __all__ = [
     "IN_DJANGO", "BaseTaskBackend", "InvalidTask", "Task", "TaskContext", "TaskError", "TaskResult",
-    "TaskResultDoesNotExist", "TaskResultStatus", "normalize_json", "task", "task_enqueued", "task_finished",
-    "task_started",
+    "TaskResultDoesNotExist", "TaskResultMismatch", "TaskResultStatus", "normalize_json", "task", "task_backends",
+    "task_enqueued", "task_finished", "task_started",
 ]  # fmt: skip

@@ -10,6 +10,7 @@ Elsewhere: the view `jobs` (db/schema/functions/015_jobs.sql); the admin (admin.
 
 from __future__ import annotations
 
+import warnings
 from typing import Any
 
 from django.db import models
@@ -44,6 +45,15 @@ class _Row(models.Model):
     def delete(self, *_: Any, **__: Any) -> tuple[int, dict[str, int]]:
         """Fail."""
         raise ReadOnly
+
+    def _save_table(self, raw: bool = False, *_: Any, **__: Any) -> bool:
+        """Leave out a row that `loaddata` has found, so that the rest of its file is loaded."""
+        if not raw:
+            raise ReadOnly
+        warnings.warn(
+            f"rows of {self._meta.label} were not loaded: the job queue is read-only for Django", stacklevel=1
+        )
+        return True
 
 
 class Status(models.TextChoices):

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any
 
 from django.utils import timezone
 
-from supervisor.django import interface
+from supervisor.django import backport, interface
 from supervisor.django.declaration import FOR_HANDLERS, options_of
-from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus, task_finished, task_started
+from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
@@ -55,14 +55,14 @@ def _function(task: Task[..., Any]) -> Callable[..., Any]:
     def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
         result = _begun(task, job, args, kwargs)
         sender = type(task.get_backend())
-        task_started.send(sender, task_result=result)
+        backport.send("task_started", sender, result)
         try:
             value = _plain(job, task.func(*_context(task, job, result), *args, **kwargs))
         except BaseException as error:
             if _decides(job, error):
-                task_finished.send(sender, task_result=_failed(result, error))
+                backport.send("task_finished", sender, _failed(result, error))
             raise
-        task_finished.send(sender, task_result=_done(result, value))
+        backport.send("task_finished", sender, _done(result, value))
         return value
 
     return run
@@ -72,14 +72,14 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
     async def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
         result = _begun(task, job, args, kwargs)
         sender = type(task.get_backend())
-        await task_started.asend(sender, task_result=result)
+        await backport.asend("task_started", sender, result)
         try:
             value = _plain(job, await task.func(*_context(task, job, result), *args, **kwargs))
         except BaseException as error:
             if _decides(job, error):
-                await task_finished.asend(sender, task_result=_failed(result, error))
+                await backport.asend("task_finished", sender, _failed(result, error))
             raise
-        await task_finished.asend(sender, task_result=_done(result, value))
+        await backport.asend("task_finished", sender, _done(result, value))
         return value
 
     return run

@@ -2,7 +2,7 @@
 
     migrate --0001_initial--> the schema, in the version of this release
             --after_migrate-> what a newer release has changed: tables and functions
-    flush   --after_migrate-> no jobs, as the other tables have no rows
+    flush   --flushing.py---> no jobs, as the other tables have no rows
     migrate supervisor zero -> no schema; refused while the queue still has jobs
 
 Django's migrations have no entry for each version of the schema, because a release may change only functions. So each
@@ -17,9 +17,7 @@ Elsewhere: the schema's own migrations (db/schema/migrate.py).
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import AppConfig
@@ -31,14 +29,12 @@ from django.db.migrations.operations.base import Operation
 from supervisor.adapters.django import address
 from supervisor.db.queries.operator import refusals
 from supervisor.db.schema import migrate
-from supervisor.db.schema.test_databases import forget_jobs
+from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL
 from supervisor.errors import SchemaTooNew
 
 FIRST: Final = "0001_initial"
-
-_flushing: Final[ContextVar[bool]] = ContextVar("flushing", default=False)
 
 
 def install(alias: str) -> migrate.MigrationReport:
@@ -54,14 +50,8 @@ def belongs(alias: str) -> bool:
 
 
 def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: Any) -> None:
-    """Upgrade the schema after `migrate`, or empty the queue after `flush`. A receiver of post_migrate."""
-    if not belongs(using):
-        return
-    if _flushing.get():
-        if _is_there(using):
-            forget_jobs(address(connections[using]), queue_schema(None))
-        return
-    if not _is_wanted(using):
+    """Upgrade the schema after `migrate`. A receiver of post_migrate."""
+    if "plan" not in given or not belongs(using) or not _is_wanted(using):  # after a flush there is no plan
         return
     out = given.get("stdout") or sys.stdout
     try:
@@ -73,14 +63,10 @@ def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: An
         out.write(f"  Upgraded the job queue in schema {report.schema} to version {report.after}\n")
 
 
-@contextmanager
-def flushing() -> Iterator[None]:
-    """Let `after_migrate` delete the jobs. Programs also send post_migrate for other reasons, such as permissions."""
-    token = _flushing.set(True)
-    try:
-        yield
-    finally:
-        _flushing.reset(token)
+def empty(alias: str) -> None:
+    """Delete what the application has put into the queue, if that is in the database *alias*."""
+    if belongs(alias) and _is_there(alias):
+        forget_all(address(connections[alias]), queue_schema(None))
 
 
 def _is_there(alias: str) -> bool:

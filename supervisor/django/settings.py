@@ -29,6 +29,11 @@ def export() -> None:
             os.environ.setdefault(name, text)
 
 
+def names_database() -> bool:
+    """Whether the service has an address of its own, and does not take that of the project."""
+    return bool({f"{PREFIX}DATABASE_URL", f"{PREFIX}DATABASE_URL_FILE"} & os.environ.keys())
+
+
 def _text(value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()

@@ -61,6 +61,13 @@ _SECOND: Final = timedelta(seconds=1)
 _DAY: Final = timedelta(days=1)
 
 
+class _Default(str):
+    """A default that can be told from the same text as an argument."""
+
+
+_NO_ZONE: Final = _Default("UTC")
+
+
 @dataclass(frozen=True, slots=True)
 class Cron:
     """One of several cron entries of a handler: `cron=[Cron("0 3 * * *", name="night"), Cron(...)]`.
@@ -78,14 +85,17 @@ class Cron:
     """
 
     expression: str
-    tz: str = field(default="UTC", kw_only=True)
+    tz: str = field(default=_NO_ZONE, kw_only=True)
     missed: Literal["skip", "once"] | int = field(default="once", kw_only=True)
     payload: Mapping[str, Any] | None = field(default=None, kw_only=True, repr=False)
     name: str | None = field(default=None, kw_only=True)
+    names_zone: bool = field(init=False, repr=False, compare=False)
+    """Whether the zone was given, and is not UTC only by default."""
 
     def __post_init__(self) -> None:
         expression, zone = read_line(self.expression, None if self.tz == "UTC" else self.tz)
         object.__setattr__(self, "expression", expression)
+        object.__setattr__(self, "names_zone", zone is not None or self.tz is not _NO_ZONE)
         object.__setattr__(self, "tz", zone or "UTC")
         Timetable(self.expression, self.tz)
         check_missed(self.missed)

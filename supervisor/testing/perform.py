@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from supervisor.errors import UnknownKind
 from supervisor.model.batch import outcomes
+from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
 from supervisor.model.outcome import Outcome
 from supervisor.testing import own_loop
@@ -92,7 +93,7 @@ class Performance:
 
     def _prepare(self) -> Handler[...] | None:
         run, job = self.run, self.run.job
-        handler = registry().get(job.kind)
+        handler = registry().get(job.kind) or find(job.kind)
         run.started = time.monotonic()
         if handler is None:
             error = UnknownKind(job.kind)

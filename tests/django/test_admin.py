@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import Permission, User
 from django.db import connection
-from django.test import Client
+from django.test import Client, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
@@ -107,3 +107,38 @@ def test_queues_and_schedules(browser: Any, db: Database) -> None:
     assert act("run") == ["Added a job: 1"]
     assert act("resume") == ["Resumed: 1"]
     assert db.value("select count(*) from supervisor.job where kind = 'report'") == 1
+
+
+def test_the_search_finds_a_part_of_a_kind_and_a_key_of_digits(browser: Any) -> None:
+    first = enqueue(connection, "shop.tasks.send_receipt", unique_key="4711").id
+    second = enqueue(connection, "report.2026", unique_key=str(first)).id
+    reader = browser("view_job")
+    for term, found in (
+        ("RECEIPT", [first]), ("4711", [first]), (first, [second, first]), ("2026", [second]),
+        ("%", []), ("9" * 5000, []),
+    ):  # fmt: skip
+        page = reader.get("/admin/supervisor/job/", {"q": term})
+        assert [job.pk for job in page.context["cl"].result_list] == found, term
+
+
+def test_no_job_that_sql_accepts_breaks_a_page(browser: Any, db: Database) -> None:
+    shown = {
+        '{"deep": ' + "[" * 3000 + "]" * 3000 + "}": "[[[[",
+        '{"long": ' + "7" * 5000 + "}": "7777",
+        '{"large": 1' + "0" * 400 + ".5}": "0000.5",
+        '{"much": "' + "x" * 200_000 + '"}': "more than 100000 characters",
+        '{"key_id": "k1", "encrypted": "' + "x" * 200_000 + '"}': "encrypted with key k1",
+    }
+    insert = "insert into supervisor.job (kind, payload, headers) values ('odd', %s::jsonb, %s::jsonb) returning id"
+    jobs = {db.value(insert, [text, text]): part for text, part in shown.items()}
+    for run_at in ("1970-01-01 00:00:00+00", "9999-12-30 23:59:59+00"):
+        jobs[db.value("select id from supervisor.enqueue('odd', run_at => %s::timestamptz)", [run_at])] = "odd"
+    admin = browser("view_job", "change_job", "view_queue")
+
+    for zone in ("Asia/Tokyo", "America/Chicago"):
+        with override_settings(TIME_ZONE=zone):
+            assert admin.get("/admin/supervisor/job/").context["cl"].result_count == len(jobs)
+            assert admin.get("/admin/supervisor/queue/").status_code == 200
+            for job, part in jobs.items():
+                assert part in admin.get(f"/admin/supervisor/job/{job}/change/").content.decode()
+    assert told(admin, "job/", action="cancel", _selected_action=list(jobs)) == [f"Cancelled: {len(jobs)}"]

@@ -1,10 +1,13 @@
 """`migrate` installs and upgrades the queue beside the project's tables, leaves newer releases alone, and goes back."""
 
 import io
+from pathlib import Path
 from typing import Any
 
 import pytest
+from django.contrib.auth.models import Group
 from django.core.management import call_command
+from django.core.management.color import no_style
 from django.core.management.sql import emit_post_migrate_signal
 from django.db.migrations.exceptions import IrreversibleError
 from django.test import override_settings
@@ -12,6 +15,7 @@ from django.test import override_settings
 from supervisor import enqueue
 from supervisor.db.schema.migrate import known_version
 from supervisor.django.models import Job, ReadOnly
+from supervisor.queues import pause_queue
 from tests.support.database import Database
 from tests.support.library_fixtures import django_on
 
@@ -82,3 +86,28 @@ def called(*words: str) -> str:
     out = io.StringIO()
     call_command(*words, stdout=out)
     return out.getvalue()
+
+
+def test_a_dump_of_the_project_can_be_loaded(site: Any, db: Database, tmp_path: Path) -> None:
+    Group.objects.create(name="clerks")
+    enqueue(site, "mail", {"secret": 7})
+    pause_queue(site, "default")
+    plain, whole = tmp_path / "plain.json", tmp_path / "whole.json"
+    plain.write_text(called("dumpdata"))
+    whole.write_text(called("dumpdata", "supervisor", "auth.Group"))
+    assert ("secret" in plain.read_text(), "secret" in whole.read_text()) == (False, True)
+
+    call_command("flush", interactive=False, inhibit_post_migrate=True)
+    called("loaddata", str(plain))
+    Group.objects.get(name="clerks").delete()
+    with pytest.warns(UserWarning, match=r"rows of supervisor\.(Job|Queue) were not loaded"):
+        called("loaddata", str(whole))
+    assert (Group.objects.get().name, Job.objects.count()) == ("clerks", 0)
+
+
+def test_only_a_flush_that_is_carried_out_empties_the_queue(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    enqueue(site, "mail")
+    monkeypatch.setattr("builtins.input", lambda _: "no")
+    assert "cancelled" in called("flush")
+    site.ops.execute_sql_flush(site.ops.sql_flush(no_style(), ["django_session"]))
+    assert Job.objects.count() == 1

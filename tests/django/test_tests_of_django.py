@@ -11,9 +11,11 @@ import tarfile
 from pathlib import Path
 from typing import Final
 
+import django
 import pytest
 
 from supervisor.django.interface import IN_DJANGO
+from tests.support import once
 from tests.support.database import Database
 
 ROOT: Final = Path(__file__).parents[2]
@@ -27,8 +29,8 @@ FAIL: Final = {
     "DummyBackendTestCase.test_refresh_result_async": "does the same",
     "TaskTestCase.test_refresh_result": "reads in the event loop, so outside of the test's transaction",
 }
-FAIL_BEFORE_DJANGO_6: Final = {
-    "DummyBackendTestCase.test_validate_disallowed_async_task": "another wording",
+FAIL_BEFORE_DJANGO_6: Final = {"DummyBackendTestCase.test_validate_disallowed_async_task": "another wording"}
+FAIL_BEFORE_DJANGO_6_1: Final = {
     "TaskTestCase.test_run_after_in_decorator": "another wording",
     "TaskTestCase.test_pickle_task": "its tasks cannot be pickled",
     "TaskTestCase.test_pickle_task_result": "its tasks cannot be pickled",
@@ -53,11 +55,9 @@ DATABASES["default"]["TEST"] = {"NAME": DATABASES["default"]["NAME"]}
 def source() -> Path:
     """Django's source archive. It is kept in build/, because pip takes long to look into it."""
     place = ROOT / "build" / f"django-{RELEASE}.tar.gz"
-    if not place.exists():
-        words = ("--no-deps", "--no-binary=django", "--ignore-requires-python", f"--dest={place.parent}")
-        subprocess.run(
-            [sys.executable, "-m", "pip", "download", "--quiet", *words, f"django=={RELEASE}"], check=True, timeout=300
-        )
+    words = ("--no-deps", "--no-binary=django", "--ignore-requires-python", f"--dest={place.parent}")
+    command = [sys.executable, "-m", "pip", "download", "--quiet", *words, f"django=={RELEASE}"]
+    once.made("django", lambda _: place.exists() or subprocess.run(command, check=True, timeout=300))
     return place
 
 
@@ -89,7 +89,9 @@ def test_djangos_own_tests_of_backends(blank_db: Database, tmp_path: Path) -> No
     )
 
     failed = set(re.findall(r"^(?:FAIL|ERROR): \w+ \(tasks\.\w+\.([\w.]+)\)", done.stderr, re.MULTILINE))
-    assert failed == set(FAIL) | (set() if IN_DJANGO else set(FAIL_BEFORE_DJANGO_6)), done.stderr
+    expected = FAIL | ({} if IN_DJANGO else FAIL_BEFORE_DJANGO_6)
+    expected |= FAIL_BEFORE_DJANGO_6_1 if django.VERSION < (6, 1) else {}
+    assert failed == set(expected), done.stderr
     ran = re.search(r"^Ran (\d+) tests", done.stderr, re.MULTILINE)
     assert ran is not None
     assert int(ran[1]) > 70

@@ -12,7 +12,13 @@ from xdist.scheduler import LoadFileScheduling
 
 TOGETHER: Final = ("tests/outbox/", "tests/dashboard/")
 """In the whole suite, one process runs each of these, so that the brokers and the browser start only once."""
-LONG: Final = (*TOGETHER, "tests/deploy/test_compose.py", "tests/bench/", "tests/e2e/test_readme.py")
+LONG: Final = (
+    *TOGETHER,
+    "tests/deploy/test_compose.py",
+    "tests/bench/",
+    "tests/e2e/test_readme.py",
+    "tests/django/test_releases.py",
+)
 SHORT: Final = "tests/unit/"
 
 

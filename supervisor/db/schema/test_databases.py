@@ -107,16 +107,36 @@ def careless(address: str) -> None:
 
 
 _OF_JOBS: Final = ("failed_job", "gated", "job_after", "step", "signal", "result", "run_log", "unique_hold")
+_OF_APPLICATIONS: Final = (
+    "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
+    "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked",
+)  # fmt: skip
 
 
 def forget_jobs(address: str, schema: str) -> int:
     """Delete all jobs of the database, in any state, with what belongs to them. Return how many there were."""
-
-    def delete(conn: psycopg.Connection[Any], name: str) -> int:
-        return conn.execute(sql.SQL("delete from {}").format(sql.Identifier(schema, name))).rowcount
-
     with psycopg.connect(address) as conn:
-        count = sum(delete(conn, name) for name in ("job", "history", "dead_letter"))
-        for name in _OF_JOBS:
-            delete(conn, name)
-        return count
+        return _delete_jobs(conn, schema)
+
+
+def forget_all(address: str, schema: str) -> None:
+    """Delete the jobs, and all else that applications and operators have stored: limits, pauses, schedules, events.
+
+    What running services have declared stays.
+    """
+    with psycopg.connect(address) as conn:
+        _delete_jobs(conn, schema)
+        for name in _OF_APPLICATIONS:
+            _delete(conn, schema, name)
+        conn.execute(sql.SQL("delete from {} where added_at is not null").format(sql.Identifier(schema, "schedule")))
+
+
+def _delete_jobs(conn: psycopg.Connection[Any], schema: str) -> int:
+    count = sum(_delete(conn, schema, name) for name in ("job", "history", "dead_letter"))
+    for name in _OF_JOBS:
+        _delete(conn, schema, name)
+    return count
+
+
+def _delete(conn: psycopg.Connection[Any], schema: str, table: str) -> int:
+    return conn.execute(sql.SQL("delete from {}").format(sql.Identifier(schema, table))).rowcount

@@ -61,4 +61,5 @@ STATIC_URL = "static/"
 ALLOWED_HOSTS = ["*"]
 SECRET_KEY = "of the tests"
 USE_TZ = True
+TIME_ZONE = "UTC"
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # a quick one

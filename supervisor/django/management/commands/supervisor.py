@@ -18,7 +18,9 @@ from django.core.management.base import BaseCommand, CommandError
 
 from supervisor.adapters.django import address
 from supervisor.cli.app import main, run
+from supervisor.django.checks import check_address
 from supervisor.django.database import queue_connection
+from supervisor.django.settings import names_database
 
 _OF_DJANGO = ("--settings", "--pythonpath")
 
@@ -31,8 +33,13 @@ class Command(BaseCommand):
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Pass the words of the command line on as they are: the options are not Django's."""
+        words = without_django(argv[2:])
+        if words[:1] in (["run"], ["doctor"]):
+            for problem in check_address():
+                if not problem.is_silenced():
+                    self.stderr.write(str(problem))
         prepare()
-        main(without_django(argv[2:]), f"{os.path.basename(argv[0])} {argv[1]}")
+        main(words, f"{os.path.basename(argv[0])} {argv[1]}")
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Take any words, for call_command("supervisor", "status", "--json")."""
@@ -48,7 +55,7 @@ class Command(BaseCommand):
 
 def prepare() -> None:
     """Set the defaults of a project: its database, and its handlers."""
-    if not {"SUPERVISOR_DATABASE_URL", "SUPERVISOR_DATABASE_URL_FILE"} & os.environ.keys():
+    if not names_database():
         connection = queue_connection()
         if connection.vendor != "postgresql":
             raise CommandError(

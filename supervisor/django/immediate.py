@@ -1,0 +1,64 @@
+"""The `context.job` of a task that another backend runs, such as the immediate one of test settings.
+
+There is no row for such a job. So `job_atomic` is a plain `atomic()`, and progress is not stored.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any, NoReturn
+
+from supervisor.model.job import Job, Lend
+
+
+def job_of(kind: str, queue: str) -> Job:
+    """The job of a task with this path."""
+    return Job(id=0, kind=kind, queue=queue, max_attempts=1, services=Services(kind))
+
+
+class Services:
+    """What such a job offers.
+
+    Attributes:
+        result: What the task has given to `set_result`.
+    """
+
+    rehearsal = False
+    in_test = True
+
+    def __init__(self, kind: str) -> None:
+        self._kind = kind
+        self.result: object = None
+
+    def cancelled(self) -> bool:
+        """Never."""
+        return False
+
+    def transaction(self, lend: Lend | None = None) -> Any:
+        """Nothing is to be finished in the transaction of a library. Others need the queue."""
+        return self._lacks("job.transaction()") if lend is None else nullcontext()
+
+    def transaction_of_all(self) -> NoReturn:
+        """Fail."""
+        self._lacks("a batch")
+
+    def progress(self, share: float, note: str | None) -> None:
+        """Do nothing."""
+
+    def set_result(self, value: object) -> None:
+        """Keep *value*."""
+        self.result = value
+
+    def spent(self, cost: int) -> None:
+        """Do nothing."""
+
+    @property
+    def steps(self) -> NoReturn:
+        """Fail."""
+        self._lacks("a step")
+
+    def _lacks(self, what: str) -> NoReturn:
+        raise RuntimeError(
+            f"{self._kind}: {what} needs the job queue: put supervisor.django.Backend into TASKS, and in tests run the "
+            "task with supervisor.testing.drain"
+        )
