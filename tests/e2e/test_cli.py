@@ -15,7 +15,7 @@ from urllib.parse import quote
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.support import proc, warm
+from tests.support import logins, proc, warm
 from tests.support.database import Database
 from tests.support.servers import PASSWORD, ROLE
 from tests.support.service import ROOT, Service
@@ -52,14 +52,15 @@ class Ran:
 
 
 class Cli:
-    """Runs commands with an environment of its own."""
+    """Runs commands with an environment of its own, and with the rights that docs/roles.md gives to each."""
 
     def __init__(self, run_dir: Path, **env: str) -> None:
         self.command = COMMAND
         self.env = {**CLEAN, "PYTHONPATH": str(ROOT), "SUPERVISOR_RUN_DIR": str(run_dir), **env}
 
     def __call__(self, *words: str, stdin: str = "", **env: str) -> Ran:
-        done = warm.run([*self.command, *words], cwd=ROOT, env={**self.env, **env}, input=stdin, text=True, timeout=60)
+        env = logins.as_documented({**self.env, **env}, words)
+        done = warm.run([*self.command, *words], cwd=ROOT, env=env, input=stdin, text=True, timeout=60)
         return Ran(done.returncode, done.stdout, done.stderr)
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
-from tests.support import warm
+from tests.support import logins, warm
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
@@ -31,7 +31,8 @@ def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Abstra
 
     def connect(*words: str) -> Client:
         command = ["-m", "supervisor", "mcp", *words]
-        return Client(StdioServerParameters(command=sys.executable, args=command, env=cli.env, cwd=ROOT))
+        env = logins.as_documented(cli.env, ["mcp"] if "operator" in words else ["status"])
+        return Client(StdioServerParameters(command=sys.executable, args=command, env=env, cwd=ROOT))
 
     return connect
 

@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 from supervisor import NewEvent, publish_many
-from tests.support import warm
+from tests.support import logins, warm
 from tests.support.database import Database
 from tests.support.relay import REPO
 
@@ -15,6 +15,7 @@ def command(db: Database, *words: str) -> tuple[int, str, str]:
     env = {key: value for key, value in os.environ.items() if not key.startswith("SUPERVISOR_")}
     env.pop("COLUMNS", None)
     env["SUPERVISOR_DATABASE_URL"] = db.conninfo
+    env = logins.as_documented(env, words)
     done = warm.run([sys.executable, "-m", "supervisor", *words], env=env, cwd=REPO, text=True, timeout=60)
     return done.returncode, done.stdout, done.stderr
 

@@ -9,12 +9,14 @@ import itertools
 import os
 import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import psycopg
 import pytest
 
-from tests.support.servers import ROLE, Server
+from supervisor.db.schema.migrate import functions_digest, migrate
+from supervisor.db.schema.roles import grants
+from tests.support.servers import GROUPS, ROLE, Server
 
 TEMPLATE: Final = "supervisor_template"
 SCHEMA: Final = "supervisor"
@@ -29,6 +31,14 @@ create table effects (
 )
 """  # no unique index: a job that runs twice must show
 SHOP: Final = "create table if not exists business (id int primary key)"  # a table of the caller's own
+_PATIENT: Final = "-cstatement_timeout=0 -clock_timeout=0 -cidle_in_transaction_session_timeout=0"
+_OWN_TABLES: Final = """
+grant create on schema public to {groups};
+grant all on all tables in schema public to {groups};
+grant all on all sequences in schema public to {groups};
+alter default privileges in schema public grant all on tables to {groups};
+alter default privileges in schema public grant all on sequences to {groups};
+""".format(groups=", ".join(GROUPS.values()))
 
 _numbers = itertools.count(1)
 Row = tuple[Any, ...]
@@ -37,6 +47,8 @@ Row = tuple[Any, ...]
 class Database:
     """One database on one server, for one test."""
 
+    _open: ClassVar[dict[str, "Database"]] = {}
+
     def __init__(self, server: Server, name: str) -> None:
         self.server = server
         self.name = name
@@ -44,6 +56,13 @@ class Database:
         self.conninfo = server.conninfo(name)
         self._watcher: psycopg.Connection[Row] | None = None
         self._given: list[psycopg.Connection[Row]] = []
+        self._granted: set[str] = set()
+        self._open[self.conninfo] = self
+
+    @classmethod
+    def at(cls, conninfo: str) -> "Database | None":
+        """The database whose owner has this address."""
+        return cls._open.get(conninfo)
 
     @classmethod
     def create(cls, server: Server, *, migrated: bool = True) -> "Database":
@@ -57,8 +76,24 @@ class Database:
         """Close what was given out and drop the database, even if others are connected."""
         for conn in (*self._given, *([self._watcher] if self._watcher else [])):
             conn.close()
+        self._open.pop(self.conninfo, None)
         self.server.start()
         self.server.execute(f"drop database if exists {self.name} with (force)")
+
+    def grant_roles(self, schema: str) -> bool:
+        """Give the server's roles the rights of `migrate --roles`, once. False if this release has not made *schema*."""
+        if schema in self._granted:
+            return True
+        with psycopg.connect(self.conninfo, application_name="test grants", options=_PATIENT) as conn:
+            try:
+                made_by = conn.execute(f'select functions from "{schema}".migration order by version desc'.encode())
+            except (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn):
+                return False
+            if made_by.fetchone() != (functions_digest(schema),):
+                return False
+            conn.execute("".join([*grants(schema, GROUPS), _OWN_TABLES]).encode())
+        self._granted.add(schema)
+        return True
 
     # -- connections --------------------------------------------------------------------
 
@@ -159,8 +194,6 @@ class Database:
 def _ensure_template(server: Server) -> str:
     exists = server.execute(f"select 1 from pg_database where datname = '{TEMPLATE}'")
     if not exists:
-        from supervisor.db.schema.migrate import migrate
-
         making = f"{TEMPLATE}_new"
         server.execute(f"drop database if exists {making} with (force)")
         _as_role(server, f"create database {making} template template0")

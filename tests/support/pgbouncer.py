@@ -13,7 +13,7 @@ from psycopg.conninfo import make_conninfo
 
 from bench.ports import free_port
 from supervisor.db.embedded.installation import server_account
-from tests.support.servers import PASSWORD, ROLE, Server, _as_user
+from tests.support.servers import LOGINS, PASSWORD, ROLE, Server, _as_user
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 
@@ -54,7 +54,7 @@ class PgBouncer:
         if program is None:
             missing("pgbouncer is missing: apt install pgbouncer")
         account = server_account()
-        users = '"{}" "{}"\n'.format(ROLE, PASSWORD.replace('"', '""'))
+        users = "".join('"{}" "{}"\n'.format(user, PASSWORD.replace('"', '""')) for user in (ROLE, *LOGINS.values()))
         (self._dir / "users.txt").write_text(users)
         (self._dir / "pgbouncer.ini").write_text(
             _CONFIG.format(server_port=self._server.port, port=self.port, dir=self._dir, pool=self._pool)

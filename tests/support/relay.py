@@ -12,7 +12,7 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from tests.support import warm
+from tests.support import logins, warm
 from tests.support.database import Database
 from tests.support.waiting import wait_until
 
@@ -54,6 +54,8 @@ class Role:
         env["SUPERVISOR_DATABASE_URL"] = self._db.conninfo
         env |= {f"SUPERVISOR_{key.upper()}": str(value) for key, value in self._settings.items()}
         env |= self._env
+        if self._root == REPO:
+            env = logins.as_documented(env, [self.command])
         with self.log.open("ab") as out:
             self.process = warm.Popen(
                 [sys.executable, "-m", "supervisor", self.command],

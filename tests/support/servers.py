@@ -2,9 +2,10 @@
 
     Servers (one per test session) --get("18")--> Server: initdb, start; used by many tests
 
-Each server is a direct child, listens on a private Unix socket and on 127.0.0.1, and knows two
-roles: `postgres` (superuser, socket only) and `supervisor_test`, an ordinary role that may
-create databases, whose password has every character that breaks hand-made addresses.
+Each server is a direct child, listens on a private Unix socket and on 127.0.0.1, and knows these
+roles: `postgres` (superuser, socket only); `supervisor_test`, an ordinary role that may
+create databases, whose password has every character that breaks hand-made addresses; and the queue's roles, with
+logins that have the same password (logins.py).
 Durability is off for speed: a killed server keeps its data, a machine that loses power does not. For the same reason
 the files are in memory (/dev/shm) where there is room: each test has a database of some 300 files, and ext4 takes
 a third of a second to make them where as many were deleted within the last minutes. TEST_FULL=1, whose figures are
@@ -36,6 +37,7 @@ from psycopg import sql
 
 from bench.ports import free_port
 from supervisor.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
+from supervisor.db.schema.roles import creations, names
 from tests.support import once, proc
 from tests.support.sizes import FULL
 from tests.support.tools import missing
@@ -44,6 +46,10 @@ from tests.support.waiting import wait_until
 VERSIONS: Final = ("15", "16", "18")
 ROLE: Final = "supervisor_test"
 PASSWORD: Final = "p@ss:/?#[]%20 '\"\\ü&=+"
+GROUPS: Final = names("tested")
+"""The queue's roles, by their purpose."""
+LOGINS: Final = {roles: "_".join([ROLE, *roles.split()]) for roles in (*GROUPS, "operator worker")}
+"""The login for each set of purposes."""
 START_DEADLINE_S: Final = 30.0
 MEMORY: Final = Path("/dev/shm")
 MEMORY_NEEDED: Final = 4 * 2**30  # bytes: three servers in each of three processes, and what a big test writes
@@ -82,7 +88,7 @@ _LARGE_PAGES: Final = "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=4194304:glibc
 _HBA: Final = f"""
 local all postgres trust
 local all all scram-sha-256
-host all {ROLE} 127.0.0.1/32 scram-sha-256
+host all {",".join([ROLE, *LOGINS.values()])} 127.0.0.1/32 scram-sha-256
 """
 
 
@@ -157,6 +163,7 @@ class Server:
             with psycopg.connect(self.superuser_conninfo(), autocommit=True) as conn:
                 statement = sql.SQL("create role {} login createdb password {}")
                 conn.execute(statement.format(sql.Identifier(ROLE), sql.Literal(verifier(PASSWORD))))
+                conn.execute(_logins().encode())
 
     def stop(self, mode: Literal["fast", "immediate", "smart"] = "fast", deadline_s: float = 30.0) -> None:
         """Stop it as pg_ctl would: fast disconnects everyone, immediate is a crash that PostgreSQL notices."""
@@ -306,6 +313,15 @@ class Servers:
 def _rows(conn: psycopg.Connection[tuple[object, ...]], statement: str) -> list[tuple[object, ...]]:
     done = conn.execute(statement.encode())
     return done.fetchall() if done.description else []
+
+
+def _logins() -> str:
+    """The statements that make the queue's roles and their logins. The owner may see and end their sessions."""
+    made = creations(GROUPS.values())
+    for roles, login in LOGINS.items():
+        groups = ", ".join(GROUPS[purpose] for purpose in roles.split())
+        made.append(f"create role {login} login password '{verifier(PASSWORD)}' in role {groups} role {ROLE};")
+    return "".join(made)
 
 
 def verifier(password: str) -> str:

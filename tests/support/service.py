@@ -5,7 +5,8 @@
         ...
         assert service.stop(signal.SIGTERM) == 0
 
-Settings are keywords: `lease_s=2` is SUPERVISOR_LEASE_S=2 in its environment.
+Settings are keywords: `lease_s=2` is SUPERVISOR_LEASE_S=2 in its environment. Where an address names the
+owner of the database, the service logs in with the rights of a worker instead (logins.py).
 
 The service leads a session of its own, and this process adopts orphans, so every process it
 ever made is seen here. Always true: when `close` returns, none of them is left; and a
@@ -33,7 +34,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support import once, proc, warm
+from tests.support import logins, once, proc, warm
 from tests.support.database import Database
 from tests.support.waiting import wait_until
 
@@ -60,6 +61,7 @@ class Service:
         root: Path = ROOT,
         arguments: Sequence[str] = (),
         under: Sequence[str] = (),
+        roles: str | None = None,
         **settings: object,
     ) -> None:
         """Prepare a service.
@@ -71,6 +73,7 @@ class Service:
             arguments: Further words of its command line.
             root: The directory whose `supervisor` it runs; another one holds another release.
             under: A program, with its arguments, that becomes the service.
+            roles: Those of its login, such as logins.OWNER. None: what docs/roles.md gives to such a service.
             settings: Named as in the settings module; None leaves the default.
         """
         self.db = db
@@ -107,6 +110,14 @@ class Service:
             **given,
             **(env or {}),
         }
+        roles = roles or self._documented_roles()
+        for name in self.env.keys() & {"SUPERVISOR_DATABASE_URL", "SUPERVISOR_LISTEN_DATABASE_URL"}:
+            self.env[name] = logins.as_login(db, self.env[name], roles, self.env.get("SUPERVISOR_SCHEMA", db.schema))
+
+    def _documented_roles(self) -> str:
+        if self._root != ROOT or "--migrate" in self._arguments:
+            return logins.OWNER  # another release states other rights
+        return "operator worker" if "SUPERVISOR_DASHBOARD_PORT" in self.env else "worker"
 
     # -- life ---------------------------------------------------------------------------
 
