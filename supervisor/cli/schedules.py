@@ -264,17 +264,32 @@ def _send(
 ) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.db.queries import schedules as schedules_sql
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
         changed = command(conn, settings.schema_) is not False
-        now = next(one for one in schedules_sql.listed(conn, settings.schema_, prefix=name) if one.name == name)
+        now = _read(conn, settings.schema_, name)
     if as_json:
-        output.print_json({**_document(now, 1), "changed": changed})
+        output.print_json({**(_document(now, 1) if now else {"name": name}), "changed": changed})
         return
-    text = f"schedule {output.clean(name)} {done if changed else as_before}; next: {_next(now, 1) or 'never'}"
+    text = f"schedule {output.clean(name)} {done if changed else as_before}"
+    if now:
+        text += f"; next: {_next(now, 1) or 'never'}"
     output.console().print(text, style="green" if changed else "yellow", markup=False)
+
+
+def _read(conn: Connection, schema: str, name: str) -> Schedule | None:
+    """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
+    from supervisor.db.queries import schedules as schedules_sql
+    from supervisor.db.queries.operator import StatementRefused, refusals
+
+    try:
+        with refusals(schema), conn.transaction():
+            return next((one for one in schedules_sql.listed(conn, schema, prefix=name) if one.name == name), None)
+    except StatementRefused as error:
+        if error.sqlstate != "42501":
+            raise
+        return None
 
 
 def _document(one: Schedule, runs: int) -> dict[str, Any]:

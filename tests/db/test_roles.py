@@ -15,6 +15,7 @@ from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, R
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.new_job import NewJob
 from tests.db.shared import shares_db
+from tests.support import logins
 from tests.support.database import Database
 from tests.support.queue import Holder
 from tests.support.roles import Roles
@@ -96,6 +97,41 @@ def test_functions_of_producers_and_operators_run_with_their_owners_rights_and_a
             assert definer, f"{name} must be SECURITY DEFINER: its callers have no right to change a table"
         if definer:
             assert "search_path=pg_catalog, pg_temp" in settings, f"{name} must pin its search_path"
+
+
+NEEDS: Final = {
+    "execute": r"(?<!into )supervisor\.(\w+)\(",
+    "select": r"(?:from|join) supervisor\.(\w+)\b(?!\()",
+    "insert": r"insert into supervisor\.(\w+)",
+    "update": r"update supervisor\.(\w+)|insert into supervisor\.(\w+)(?:(?!insert into)[^;])*do update",
+    "delete": r"delete from supervisor\.(\w+)",
+}
+"""How each right shows in the text of a function."""
+
+
+@shares_db
+def test_a_role_may_do_all_that_its_functions_do_in_its_name(db: Database) -> None:
+    """This reads the texts, so it also finds a right that only a rare branch needs."""
+    texts = db.rows(
+        "select proname, prosrc from pg_proc where pronamespace = 'supervisor'::regnamespace and not prosecdef"
+    )
+    needed = {
+        (purpose, name, right, found[found.lastindex or 0])
+        for name, text in texts
+        for purpose in FUNCTIONS[name]
+        for right, pattern in NEEDS.items()
+        for found in re.finditer(pattern, re.sub(r'--.*|"', "", text))
+    }
+    assert {right for _, _, right, _ in needed} == set(NEEDS)
+    assert {
+        (purpose, name, right, what)
+        for purpose, name, right, what in needed
+        if not (purpose in FUNCTIONS[what] if right == "execute" else right in TABLES[what].of(purpose))
+    } == set()
+
+
+def test_the_page_gives_a_role_to_every_command() -> None:
+    assert [command for command in logins.commands() if logins.roles_of(command) is None] == []
 
 
 def test_the_page_names_what_producers_may_call() -> None:

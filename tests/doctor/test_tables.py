@@ -99,6 +99,14 @@ def test_rights_that_the_role_lacks(db: Database, roles: Roles) -> None:
     patient.sees_nothing("rights", PROBLEM)
 
 
+def test_the_owner_sees_a_right_that_workers_lack(patient: Patient, roles: Roles) -> None:
+    patient.db.execute(f"revoke execute on function supervisor.begin_gather from {roles.prefix}_worker")
+    with roles.creating():
+        patient.is_cured_of(
+            "rights", WARNING, f"{roles.prefix}_worker lack execute on function supervisor.begin_gather"
+        )
+
+
 def test_rights_where_no_roles_were_ever_made(patient: Patient) -> None:
     db = patient.db
     made = Roles(db)

@@ -141,3 +141,13 @@ def test_orders_from_python_belong_to_the_callers_transaction(db: Database) -> N
                 await schedules(conn, schema="elsewhere")
 
     asyncio.run(awaited())
+
+
+def test_a_producer_adds_changes_and_removes_an_entry(cli: Cli, db: Database) -> None:
+    """It may not read the entry back, and that must not make the command fail after it has stored it."""
+    add = ("schedules", "add", "report:42", "report", "--cron")
+    assert cli(*add, "0 7 * * *", "--dry-run").code == exit_codes.OK
+    assert cli(*add, "0 8 * * *", "--json").document == {"name": "report:42", "changed": True}
+    assert cli(*add, "0 9 * * *").out == "schedule report:42 changed\n"
+    assert db.rows("select name, cron from supervisor.schedule") == [("report:42", "0 9 * * *")]
+    assert cli("schedules", "remove", "report:42", "--json").document["removed"]

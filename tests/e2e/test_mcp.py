@@ -28,10 +28,11 @@ def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Abstra
     from mcp import Client, StdioServerParameters
 
     monkeypatch.setattr("uvloop.Loop.subprocess_exec", warm.subprocess_exec)
+    of_operator, of_reader = (logins.as_documented(cli.env, [command]) for command in ("mcp", "status"))
 
     def connect(*words: str) -> Client:
         command = ["-m", "supervisor", "mcp", *words]
-        env = logins.as_documented(cli.env, ["mcp"] if "operator" in words else ["status"])
+        env = of_operator if "operator" in words else of_reader
         return Client(StdioServerParameters(command=sys.executable, args=command, env=env, cwd=ROOT))
 
     return connect

@@ -8,6 +8,7 @@ from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
+from tests.support.servers import LOGINS, ROLE
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
@@ -32,7 +33,7 @@ def test_a_job_that_failed_crashed_was_put_back_and_moved(
     assert all("its worker died while running it" in step["error"] for step in crashes)
     assert whats(document)[0] == "enqueued"
     assert whats(document)[-3:] == ["retried", "rescheduled", "due"]
-    assert {step["by"] for step in document["steps"]} == {None, db.value("select session_user")}
+    assert {step["by"] for step in document["steps"]} == {None, ROLE, LOGINS["operator"]}
     times = [step["at"] for step in document["steps"]]
     assert times == sorted(times)
     assert document["steps"][-1]["to_come"]

@@ -31,7 +31,7 @@ create table effects (
 )
 """  # no unique index: a job that runs twice must show
 SHOP: Final = "create table if not exists business (id int primary key)"  # a table of the caller's own
-_PATIENT: Final = "-cstatement_timeout=0 -clock_timeout=0 -cidle_in_transaction_session_timeout=0"
+_PATIENT: Final = "-cstatement_timeout=0 -clock_timeout=10s -cidle_in_transaction_session_timeout=0"
 _OWN_TABLES: Final = """
 grant create on schema public to {groups};
 grant all on all tables in schema public to {groups};
@@ -81,7 +81,7 @@ class Database:
         self.server.execute(f"drop database if exists {self.name} with (force)")
 
     def grant_roles(self, schema: str) -> bool:
-        """Give the server's roles the rights of `migrate --roles`, once. False if this release has not made *schema*."""
+        """Give the server's roles the rights of `migrate --roles`, once. False if *schema* is of another release."""
         if schema in self._granted:
             return True
         with psycopg.connect(self.conninfo, application_name="test grants", options=_PATIENT) as conn:

@@ -59,7 +59,7 @@ def as_login(db: Database, address: str, roles: str, schema: str = SCHEMA) -> st
 
 
 def as_documented(env: dict[str, str], words: Sequence[str]) -> dict[str, str]:
-    """Return *env* for the command *words*. If it has the address of a test's database, the login is that of the page."""
+    """Return *env* for the command *words*. In the address of a test's database, the login is that of the page."""
     db = Database.at(env.get("SUPERVISOR_DATABASE_URL", ""))
     roles = roles_of(words)
     if db is None or (roles is None and not _is_command(words)):

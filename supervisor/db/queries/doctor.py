@@ -178,13 +178,16 @@ class Asker:
             return Installed(None)
         return Installed(*rows[0]) if rows else Installed(None)
 
-    async def lacks(self, rights: Sequence[tuple[str, str]], functions: Sequence[str]) -> list[Lack]:
-        """Return those of *rights* (table, right) and *functions* that this role lacks."""
+    async def lacks(
+        self, rights: Sequence[tuple[str, str]], functions: Sequence[str], role: str | None = None
+    ) -> list[Lack]:
+        """Return those of *rights* (table, right) and *functions* that *role* lacks, by default this one."""
         rows = await self._rows(
             "doctor_rights",
             tables=[table for table, _ in rights],
             rights=[right for _, right in rights],
             functions=list(functions),
+            role=role,
         )
         return [Lack(*row) for row in rows]
 

@@ -222,27 +222,29 @@ select q.name, q.paused_by, extract(epoch from clock_timestamp() - q.paused_at):
  order by q.name
 
 
--- doctor_rights: find the rights that this role needs but does not have.
+-- doctor_rights: find the rights that a role needs but does not have.
 --
 -- Params   tables, rights: text[] of one length, with one table and one right to it per position. functions: text[].
+--          role: its name; null for that of this session. A role that does not exist lacks nothing.
 -- Returns  for each missing right: the type of the object (schema, table, function), its name (for a function with its
 --          parameters), the right (usage, select, ..., execute).
 -- Locks    none. Objects that do not exist are not reported here; other checks find them.
+with r as (select oid from pg_catalog.pg_roles where rolname = coalesce(%(role)s::name, current_user))
 select 'schema', n.nspname::text, 'usage'
-  from pg_catalog.pg_namespace n
- where n.nspname = {schema_literal} and not pg_catalog.has_schema_privilege(n.oid, 'usage')
+  from r, pg_catalog.pg_namespace n
+ where n.nspname = {schema_literal} and not pg_catalog.has_schema_privilege(r.oid, n.oid, 'usage')
 union all
 select 'table', c.relname::text, w.wanted
-  from unnest(%(tables)s::text[], %(rights)s::text[]) as w (name, wanted)
+  from r, unnest(%(tables)s::text[], %(rights)s::text[]) as w (name, wanted)
   join pg_catalog.pg_class c on c.relname = w.name
   join pg_catalog.pg_namespace n on n.oid = c.relnamespace and n.nspname = {schema_literal}
- where not pg_catalog.has_table_privilege(c.oid, w.wanted)
+ where not pg_catalog.has_table_privilege(r.oid, c.oid, w.wanted)
 union all
 select 'function', p.oid::pg_catalog.regprocedure::text, 'execute'
-  from pg_catalog.pg_proc p
+  from r, pg_catalog.pg_proc p
   join pg_catalog.pg_namespace n on n.oid = p.pronamespace and n.nspname = {schema_literal}
  where p.proname = any (%(functions)s::text[])
-   and not pg_catalog.has_function_privilege(p.oid, 'execute')
+   and not pg_catalog.has_function_privilege(r.oid, p.oid, 'execute')
  order by 1, 2, 3
 
 

@@ -145,7 +145,8 @@ def depths(conn: Connection, schema: str, *, most: int = MOST_COUNTED, running: 
 def register_lanes(conn: Connection, schema: str) -> None:
     """Register lanes that are missing in the table of lanes.
 
-    Usually the parents do this. If no supervisor runs, this call does it. It has no effect if the role lacks the right.
+    Usually the parents do this. If no supervisor runs, this call does it. It has no effect in a read-only session,
+    or for a login with none of the roles that may look.
     """
     with suppress(errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction), conn.transaction():
         conn.execute(statement("discover", schema))

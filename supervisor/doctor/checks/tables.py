@@ -51,16 +51,15 @@ async def schema(context: Context) -> Iterable[Verdict]:
 
 
 async def rights(context: Context) -> Iterable[Verdict]:
-    """Checks that this role has the rights that its purpose needs."""
-    needed = [(table, right) for table, access in TABLES.items() for right in access.of(context.purpose)]
-    lacks = await context.db.lacks(needed, [name for name, whose in FUNCTIONS.items() if context.purpose in whose])
-    lacks.sort(key=lambda lack: (_ORDER.index(lack.what), lack.name, lack.right))
-    server = await context.server()
-    if not lacks:
+    """Checks that this role has the rights that its purpose needs, and so has the group role for that purpose."""
+    server, prefix = await context.server(), await context.db.role_prefix()
+    missing = await _missing(context, None)
+    if not missing:
+        group = names(prefix)[context.purpose] if prefix else None
+        if group and (missing := await _missing(context, group)):
+            what = f"role {server.role} has its rights, but logins with the role {group} lack {missing}"
+            return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` grants them again")]
         return [ok(f"role {server.role} has the rights of the {context.purpose} role")]
-    missing = ", ".join(f"{lack.right} on {lack.what} {lack.name}" for lack in lacks[:5])
-    more = f" and {len(lacks) - 5} more" if len(lacks) > 5 else ""
-    prefix = await context.db.role_prefix()
     if prefix is None:
         granted = identifier(names(context.schema)[context.purpose])
         remedy = f"`supervisor migrate --roles`, then `grant {granted} to {identifier(server.role)}`"
@@ -69,7 +68,17 @@ async def rights(context: Context) -> Iterable[Verdict]:
             f"`grant {identifier(names(prefix)[context.purpose])} to {identifier(server.role)}`; if it has that role, "
             f"`supervisor migrate --roles --role-prefix {prefix}` grants the missing rights again"
         )
-    return [problem(f"role {server.role} lacks rights of the {context.purpose} role: {missing}{more}", remedy)]
+    return [problem(f"role {server.role} lacks rights of the {context.purpose} role: {missing}", remedy)]
+
+
+async def _missing(context: Context, role: str | None) -> str:
+    """The rights that *role* lacks for the purpose, in words. None means the role of this session."""
+    needed = [(table, right) for table, access in TABLES.items() for right in access.of(context.purpose)]
+    calls = [name for name, whose in FUNCTIONS.items() if context.purpose in whose]
+    lacks = await context.db.lacks(needed, calls, role)
+    lacks.sort(key=lambda lack: (_ORDER.index(lack.what), lack.name, lack.right))
+    more = f" and {len(lacks) - 5} more" if len(lacks) > 5 else ""
+    return ", ".join(f"{lack.right} on {lack.what} {lack.name}" for lack in lacks[:5]) + more
 
 
 async def options(context: Context) -> Iterable[Verdict]:

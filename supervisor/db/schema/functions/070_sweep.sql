@@ -7,8 +7,10 @@
 -- Only the gaps between known lanes are searched, with one index search per gap. So dead entries inside a lane are
 -- never read.
 -- Returns  the number of lanes that were added.
+-- Rights   those of its owner. While no supervisor runs, whoever looks at the queues calls it, and may change no table.
 create or replace function {schema}.discover() returns integer
-language plpgsql
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp
 set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
 set enable_bitmapscan = off
