@@ -3,6 +3,7 @@
 The public names. Declaring:  handler, Handler, Job, Batch, Backoff, Cron; a handler raises Retry, Snooze,
 Unavailable or Cancel.
 Around jobs:  on_worker_start, on_worker_stop, middleware, on_error.
+Programs that are meant to stay:  outlive.
 Enqueueing:  enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch, or a handler's own `.enqueue`.
 Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for; signal, Found, InDoubt.
 When a job will run:  forecast, Forecast.
@@ -51,6 +52,7 @@ from supervisor.model.batch import Batch  # noqa: E402
 from supervisor.model.cron import Cron  # noqa: E402
 from supervisor.model.hooks import middleware, on_error, on_worker_start, on_worker_stop  # noqa: E402
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable  # noqa: E402
+from supervisor.model.outlive import outlive  # noqa: E402
 from supervisor.model.steps import Found  # noqa: E402
 from supervisor.runtime.version import VERSION as __version__  # noqa: E402
 
@@ -87,6 +89,7 @@ __all__ = [
     "on_error",
     "on_worker_start",
     "on_worker_stop",
+    "outlive",
     "publish",
     "publish_many",
     "release_order",

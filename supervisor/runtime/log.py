@@ -53,6 +53,7 @@ __all__ = [
     "flush",
     "get_logger",
     "mask",
+    "owner",
 ]
 
 MAX_TEXT: Final = 8_000  # characters of one value: enough for a traceback, but not for a dump
@@ -86,6 +87,11 @@ def bind(fields: FieldSource, owner: object = None) -> None:
     run that these lines belong to.
     """
     _bound.set((fields, owner))
+
+
+def owner() -> object:
+    """The run to which the lines of this context belong; None outside of a job."""
+    return _bound.get()[1]
 
 
 def copy_to(keep: Keep | None) -> None:

@@ -6,8 +6,8 @@ apart: every process of the supervisor holds the lock, and the kernel releases i
 
     run_dir/lifeline-<id>     The parent makes the file and takes a shared lock. Each worker takes one too, before it
                               opens a session.
-    another supervisor        If it gets an exclusive lock, no process of the first one is left. It closes the sessions
-                              of that supervisor and removes the file.
+    another supervisor        If it gets an exclusive lock, no process of the first one is left. It kills the programs
+                              that its handlers have left, closes its sessions and removes the file.
 
 Always true: in doubt a supervisor does not count as gone, and the lease decides. A file counts only if
 
@@ -30,6 +30,8 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
+
+from supervisor.wire import program_marks
 
 _LOCAL: Final = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"})
 _PREFIX: Final = "lifeline-"
@@ -93,6 +95,7 @@ class Lifeline:
         except (OSError, ValueError, KeyError, TypeError):
             certain = False
         if certain:
+            program_marks.kill(program_marks.of_service(parent))  # before their jobs run again
             self._gone[parent] = found
         else:
             path.unlink(missing_ok=True)
@@ -116,8 +119,11 @@ class Lifeline:
             self._own = None
 
 
-def hold_on(run_dir: Path, parent: int) -> None:
+def hold_on(run_dir: Path, parent: int) -> list[int]:
     """Lock the file of the supervisor *parent* for as long as this process lives. Without such a file, do nothing.
+
+    Returns:
+        The descriptor that holds the lock, if there is one.
 
     Raises:
         OSError: The parent is gone, and another supervisor holds the lock. This process must not open a session.
@@ -125,8 +131,9 @@ def hold_on(run_dir: Path, parent: int) -> None:
     try:
         held = os.open(run_dir / f"{_PREFIX}{parent}", os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
-        return
+        return []
     fcntl.flock(held, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    return [held]
 
 
 def file_system(place: Path) -> str:

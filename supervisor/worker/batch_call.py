@@ -10,6 +10,7 @@ Elsewhere: which jobs are called together (executor.py); what a handler gets and
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 import inspect
 from collections.abc import Sequence
@@ -57,7 +58,7 @@ class _Part:
         if error is None:
             try:
                 outcome = run.returned(answer)
-            except Exception as raised:  # the result cannot be stored
+            except (Exception, asyncio.CancelledError) as raised:  # the result cannot be stored, or is incomplete
                 error = raised
         if error is not None:
             outcome = await self._calls.failed(run, error, self._span, self._thread)

@@ -18,6 +18,7 @@ Always true:
 * Each start and each end is on the scoreboard before anything else happens.
 * If there is no thread or no memory for a job, the job is released without a charge, and no job starts for a moment.
 * Each run has its own context variables. No other run, and no part of the worker, sees what a handler sets there.
+* A run that was stopped keeps its slot and its job until its programs have ended.
 
 Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); what a handler's Job can do
 (job_services.py); killing a worker whose handler ignores its deadline (parent/workers/deadlines.py).
@@ -47,6 +48,8 @@ from supervisor.worker.garbage import GarbageThreshold
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.job_services import Offers
+from supervisor.worker.leftovers import context, directory
+from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
@@ -133,10 +136,12 @@ class Executor:
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
         self._resumes: asyncio.TimerHandle | None = None  # set while nothing starts because threads or memory are short
         self._repeats = LogThrottle(5.0)
+        self._endings: set[asyncio.Task[None]] = set()
 
     def adopt_context(self) -> None:
         """Let each later job begin with the context variables of the caller."""
         self._clean_context = contextvars.copy_context()
+        self._context_of_job = context.for_jobs()
 
     @property
     def waiting(self) -> int:
@@ -369,10 +374,10 @@ class Executor:
             self._gather(run, handler, timeout)
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
-            run.task = task = self._loop.create_task(self._run_async(run, handler), context=self._clean_context.copy())
+            run.task = task = self._loop.create_task(self._run_async(run, handler), context=self._context_of_job())
             task.add_done_callback(self._task_cut, context=self._clean_context)
         else:
-            inside = self._clean_context.copy().run
+            inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
             self._threads.submit(partial(self._call_ended, run), inside, call, run, handler)
 
@@ -477,6 +482,11 @@ class Executor:
             )
 
     def _returned(self, run: Run) -> None:
+        if directory.moved_by:
+            directory.run_ended(run)
+        if run.programs is not None and all(one.stop_reason is not None for one in run.together or (run,)):
+            self._end_programs(run, run.programs)
+            return
         self._leave_slot(run)
         run.task = None
         took_s = run.ended - run.started
@@ -487,6 +497,20 @@ class Executor:
         self._one_ended.set()
         self._sink.returned(run)
         self.fill()
+
+    def _end_programs(self, run: Run, programs: Programs) -> None:
+        """Finish *run* when its programs are gone, so that no later run of its job meets them."""
+
+        def gone(ending: asyncio.Task[None]) -> None:
+            self._endings.discard(ending)
+            self._returned(run)
+            if not ending.cancelled():
+                ending.result()
+
+        run.programs = None
+        ending = self._loop.create_task(programs.gone(run))
+        self._endings.add(ending)
+        ending.add_done_callback(gone)
 
     def _rest_of_batch_returned(self, rest: list[Run]) -> None:
         self._sharing_slots -= len(rest)

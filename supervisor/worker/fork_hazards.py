@@ -97,6 +97,11 @@ def needs_one_process(found: Iterable[Hazard]) -> bool:
     return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
+def of_library(file: str) -> bool:
+    """Whether *file* is code of Python or of an installed package."""
+    return _LIBRARIES.search(file) is not None
+
+
 def described(found: Iterable[Hazard]) -> list[str]:
     """One line for each place in the code, with everything that was opened there."""
     places: dict[str, Counter[str]] = {}
@@ -215,7 +220,7 @@ def _threads(before: BeforeImport) -> Iterator[Hazard]:
 def _function(thread: threading.Thread) -> str:
     """The place of the function that *thread* runs; empty if it is a library's."""
     code = getattr(getattr(thread, "_target", None), "__code__", None)
-    if code is None or _LIBRARIES.search(code.co_filename):
+    if code is None or of_library(code.co_filename):
         return ""
     return f"{code.co_filename}:{code.co_firstlineno} ({code.co_name})"
 
@@ -283,7 +288,7 @@ def _globals(before: BeforeImport) -> Iterator[tuple[types.ModuleType, str, obje
     """The variables of the modules that the import has loaded: those of the user's own modules first."""
     fresh = [module for name, module in list(sys.modules.items()) if name not in before.modules]
     modules = [module for module in fresh if getattr(module, "__file__", None)]
-    for module in sorted(modules, key=lambda module: bool(_LIBRARIES.search(str(module.__file__)))):
+    for module in sorted(modules, key=lambda module: of_library(str(module.__file__))):
         for name, value in list(vars(module).items()):
             if not name.startswith("__"):
                 yield module, name, value

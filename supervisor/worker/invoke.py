@@ -41,6 +41,7 @@ from supervisor.worker.durable.stand_ins import NotKept, probing
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.job_services import Offers, WorkerRunServices
+from supervisor.worker.leftovers import forks
 from supervisor.worker.run import Run
 from supervisor.worker.tracing import NO_SPAN, RunSpan
 
@@ -178,6 +179,8 @@ class Invoker:
         self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None
     ) -> Outcome:
         """The outcome of a run that raised *error*, once the error hooks of the application know of it."""
+        if forks.inside:
+            forks.leave(error)
         if thread is None:
             self._django.note_error(error)
         outcome = judge(run, error)
@@ -188,6 +191,8 @@ class Invoker:
 
     def ended(self, run: Run, outcome: Outcome) -> None:
         """Set the outcome of *run*, and note it on the scoreboard."""
+        if forks.inside:
+            forks.leave(None)
         run.ended = time.monotonic()
         run.outcome = outcome
         self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)

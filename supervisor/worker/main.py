@@ -7,7 +7,8 @@
                and More if there may be more.
     draining   Begins on Drain, on SIGTERM, or when the parent is gone. The worker claims no more jobs and releases
                those that have not started. Running jobs may finish until the deadline. It stores all results, closes
-               its session, calls the stop hooks, sends Drained and exits.
+               its session, calls the stop hooks, and sends Drained. It calls the functions of `atexit`, ends the
+               programs that handlers have left, and exits.
 
 Always true: the process ends by os._exit with an exit code of runtime/exit_codes.py, even if handlers left threads
 behind. Jobs that still run at the deadline stay on the scoreboard as started. The parent releases them when this
@@ -46,6 +47,7 @@ from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
+from supervisor.wire import program_marks
 from supervisor.wire.channel import Channel, send_blocking
 from supervisor.wire.lifeline import hold_on
 from supervisor.wire.messages import (
@@ -75,6 +77,7 @@ from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, StartFailed
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
+from supervisor.worker.leftovers import exit_functions, forks, green_threads, programs
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
@@ -90,6 +93,7 @@ _MORE_EVERY_S: Final = 0.02
 _CUT_GRACE_S: Final = 0.5
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
+_LEAST_EXIT_S: Final = 0.5
 _LINK_NAME: Final = "pg-supervisor worker"
 
 logger = get_logger("worker")
@@ -123,7 +127,9 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
         metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=_rss(), state=WorkerState.STARTING)
-        hold_on(settings.run_dir, config.parent)
+        forks.keep_from_forks([sock.fileno(), *hold_on(settings.run_dir, config.parent)])
+        forks.prepare(board)
+        programs.follow(program_marks.of_worker(config.parent, config.number))
         preload = sys.modules.get("supervisor.worker.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
@@ -147,9 +153,19 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
 def _run_loop(
     config: WorkerConfig, sock: socket.socket, board: Scoreboard, handlers: Mapping[str, Handler[...]]
 ) -> int:
+    before = forks.descriptors()
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
-    main = loop.create_task(Worker(config, sock, board, handlers).main())
+    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
+    programs.use_loop(loop)
+    worker = Worker(config, sock, board, handlers)
+    code = _run_until_done(loop, loop.create_task(worker.main()))
+    exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
+    programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
+    return code
+
+
+def _run_until_done(loop: asyncio.AbstractEventLoop, main: asyncio.Task[int]) -> int:
     while True:
         try:
             return loop.run_until_complete(main)
@@ -187,6 +203,11 @@ class Worker:
         self._orphaned = False
         self._hooks = RunningHooks()
         self._starting: asyncio.Timeout | None = None  # set while start hooks run: a drain ends them
+
+    @property
+    def left_s(self) -> float:
+        """The time until the drain deadline."""
+        return remaining(self._drain_deadline or 0.0)
 
     async def main(self) -> int:
         """Run until the worker has to exit; returns the exit code."""
@@ -525,7 +546,7 @@ class Worker:
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
             )
             interrupted |= self._claim_loop.unstored_runs()
-        await self._hooks.stop(lambda: remaining(self._drain_deadline or 0.0))
+        await self._hooks.stop(lambda: self.left_s)
         released = self._claim_loop.released
         still_running = len(self._executor.running)
         self._counts.flush_samples()
@@ -553,12 +574,12 @@ class Worker:
 
     def _export_s(self) -> float:
         """The time for the last logs or traces. All results are stored, so they may use the rest of the drain."""
-        return min(_EXPORT_S, max(_LEAST_EXPORT_S, remaining(self._drain_deadline or 0.0)))
+        return min(_EXPORT_S, max(_LEAST_EXPORT_S, self.left_s))
 
     async def _wait_while(self, busy: Callable[[], bool]) -> None:
         """Wait until *busy* returns false, or until the drain deadline has passed; the deadline may move."""
         while busy():
-            left = remaining(self._drain_deadline or 0.0)
+            left = self.left_s
             if left <= 0:
                 return
             # Polling is cheap, and up to 10 ms late. An event would have to be set wherever a run can end.
@@ -591,6 +612,8 @@ class Worker:
             except OSError as error:
                 if error.errno == errno.EMFILE:
                     self._replace_worker("no file descriptors are left: handlers leak them")
+            if (patched := green_threads.problem()) is not None:
+                self._replace_worker(patched)
             self._board.set_header(running=running, ended=self._claim_loop.jobs_done, rss=rss)
             numbers.slots.set(self._executor.slots)
             numbers.slots_busy.set(self._executor.slots_used)

@@ -35,6 +35,7 @@ from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
+from supervisor.worker.leftovers import directory, exit_functions, programs, seeds
 from supervisor.worker.preload_names import (
     LATER_NAME,
     LIBRARIES_VARIABLE,
@@ -51,6 +52,8 @@ for _number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(_number, signal.SIG_IGN)
 
 statements.texts()  # load the SQL now: workers need it even if the files or their descriptors are gone
+programs.wrap_starts()
+directory.wrap_changes()
 failure: HandlersFailed | None = None
 replaced = False  # the parent replaces this fork server, because the import left something open
 
@@ -79,7 +82,7 @@ def _import_here() -> None:
     """Import the handlers in this process, and keep the error if that fails."""
     global failure
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # workers end without a flush: what handlers print would be lost
+        sys.stdout.reconfigure(line_buffering=True)  # a worker may be killed: what handlers print would be lost
     try:
         import_handlers(_modules)
     except HandlersFailed as error:
@@ -90,12 +93,13 @@ def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
     before, began, size = BeforeImport.take(), time.monotonic(), _rss_mb()
-    _import_here()
+    with seeds.noting_unseeded(), exit_functions.noting_registered():
+        _import_here()
     took_s, grown_mb = time.monotonic() - began, _rss_mb() - size
     found: list[Hazard] = []
     if failure is None:
         try:
-            found = hazards(before)
+            found = [*hazards(before), *exit_functions.hazards()]
             lines = described(found)
         except Exception:  # it is always safe to let each worker import the handlers itself
             lines = [f"the check failed: {traceback.format_exc()}"]
@@ -112,7 +116,7 @@ def _end_children(found: list[Hazard]) -> None:
     for kind, pid in (one.key for one in found):
         if kind == "pid":
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGTERM)
+                os.kill(pid, signal.SIGKILL)  # they have inherited that SIGTERM is ignored
 
 
 def handlers_imported(board: Scoreboard) -> bool:
@@ -125,7 +129,9 @@ def handlers_imported(board: Scoreboard) -> bool:
     """
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
+    exit_functions.adopt()
     if not _later:
+        seeds.renew()
         return False
 
     def leave(*_: object) -> None:

@@ -39,6 +39,7 @@ from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.root import Root
+    from supervisor.worker.leftovers.programs import Programs
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
@@ -67,6 +68,7 @@ class Run:
         "lost",
         "outcome",
         "owes",
+        "programs",
         "result",
         "root",
         "spent",
@@ -95,6 +97,8 @@ class Run:
         """All runs of the same call, this one included; None if the handler is called for one job at a time."""
         self.conn: Any = None
         """The connection of its handler's transaction, while that is open."""
+        self.programs: Programs | None = None
+        """The programs that its handler has started. The first run of a call has those of the whole call."""
         self.deadline = math.inf
         """When its timeout passes (monotonic)."""
         self.started = 0.0
@@ -180,10 +184,12 @@ class Run:
     def returned(self, value: object) -> Outcome:
         """The outcome of a handler that returned *value*, which is kept if the handler keeps results.
 
-        Raises InvalidResult.
+        Raises InvalidResult, and what `check_whole` raises.
         """
         if self.leaves is not None:
             return self.leaves
+        if self.stop_reason is not None:
+            self.check_whole()
         if self.returns is None:
             return Outcome.done()
         if self.finished and not self.owes:
@@ -199,6 +205,12 @@ class Run:
                 log.warning("result.not_kept", **self.log_fields(), reason=error.reason, did="lets the gather fail")
                 return Outcome.done()
         return Outcome.kept()
+
+    def check_whole(self) -> None:
+        """Raise CancelledError if programs of this run were ended, so that its work may be incomplete."""
+        programs = (self if self.together is None else self.together[0]).programs
+        if programs is not None and programs.ended and not self.finished:
+            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its programs were ended")
 
     def kept(self) -> tuple[str | None, float]:
         """The result to store, as JSON, and for how many seconds; (None, 0) if there is none to keep.
@@ -228,7 +240,7 @@ class Run:
         """Ask the handler to stop; False if that is no longer possible, or has happened before.
 
         An `async def` handler is cancelled. A plain handler sees it in `job.cancelled`. A call for several jobs is
-        cancelled when all of them must stop.
+        cancelled when all of them must stop. The programs that the handler has started are ended.
         """
         if self.stop_reason is not None or self.outcome is not None:
             return False
@@ -240,6 +252,8 @@ class Run:
             called.task.cancel()
         elif called.inner is not None:
             called.inner.cancel()
+        if called.programs is not None:
+            called.programs.end(self)
         return True
 
     @property

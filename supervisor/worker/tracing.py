@@ -132,7 +132,7 @@ def _by_environment(worker: str) -> TracerProvider:
     own = {"service.instance.id": worker}
     if str(Resource.create().attributes["service.name"]).startswith("unknown_service"):
         own["service.name"] = tracing.SCOPE
-    provider = TracerProvider(resource=Resource.create(own))
+    provider = TracerProvider(resource=Resource.create(own), shutdown_on_exit=False)  # `stop` has a time limit
     for exporter in _exporters():
         provider.add_span_processor(BatchSpanProcessor(exporter))
     api.set_tracer_provider(provider)

@@ -110,6 +110,8 @@ class HandlerTransaction:
             async with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(await stack.__aexit__(kind, error, trace))
+                if not self._run.lost:
+                    self._run.check_whole()
                 if self._run.lost or not await self._send_last():
                     raise LeaseLost(self._run.job.id)
                 accepted = True
@@ -142,6 +144,8 @@ class HandlerTransaction:
             with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(stack.__exit__(kind, error, trace))
+                if not self._run.lost:
+                    self._run.check_whole()
                 if self._run.lost or not self._send_last_sync():
                     raise LeaseLost(self._run.job.id)
                 accepted = True

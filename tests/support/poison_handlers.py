@@ -1,6 +1,7 @@
 """Handlers that harm their process, in ways that real libraries do."""
 
 import asyncio
+import ctypes
 import gc
 import locale
 import os
@@ -15,7 +16,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Final
 
-from supervisor import Job, handler
+from supervisor import Job, handler, outlive
+from supervisor.wire import program_marks
 from tests.support.handlers import record
 
 MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.support.poison_handlers"
@@ -24,12 +26,13 @@ _kept: list[Any] = []
 
 
 def _fork_child(seconds: float) -> int:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        pid = os.fork()
+    """Fork as a library in C may do, unseen by Python. The child loses its mark, so the service does not end it."""
+    libc = ctypes.PyDLL(None)
+    pid: int = libc.fork()
     if pid == 0:
-        time.sleep(seconds)  # with every descriptor of the worker
-        os._exit(0)
+        libc.usleep(int(seconds * 1e6))  # with every descriptor of the worker
+        libc._exit(0)
+    resource.prlimit(pid, program_marks.LIMIT, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     return pid
 
 
@@ -53,7 +56,8 @@ async def fork_and_die(job: Job, seconds: float) -> None:
 @handler("p.background")
 def background(job: Job, seconds: float) -> None:
     """Leave an orphaned grandchild that holds the log and all other descriptors."""
-    subprocess.run(["/bin/sh", "-c", f"sleep {seconds} &"], close_fds=False, check=True)
+    with outlive("worker"):
+        subprocess.run(["/bin/sh", "-c", f"sleep {seconds} &"], close_fds=False, check=True)
     record(job, "done")
 
 

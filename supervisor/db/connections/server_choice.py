@@ -16,6 +16,7 @@ Elsewhere: the settings of a session (link.py); where an address comes from (set
 import asyncio
 import os
 import time
+import weakref
 from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final, NamedTuple, Self
@@ -38,6 +39,7 @@ _OF_SERVICE: Final = ("host", "hostaddr", "port", "target_session_attrs", "load_
 
 _Place = tuple[str, str, str]
 _failed_at: dict[_Place, float] = {}
+_opened: Final[weakref.WeakSet[Connection[Any] | AsyncConnection[Any]]] = weakref.WeakSet()
 
 
 class _Target(NamedTuple):
@@ -59,6 +61,7 @@ class ServerConnection(Connection[tuple[Any, ...]]):
         for attempt in _in_order(conninfo_attempts(target.parameters)):
             try:
                 conn = super().connect(make_conninfo("", **attempt), **options)
+                _opened.add(conn)
                 if target.writes:
                     try:
                         cursor = conn.cursor(row_factory=tuple_row)
@@ -88,6 +91,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
                 # The driver's time limit covers only the connecting. This one covers the question about writes too.
                 async with asyncio.timeout(target.timeout_s + 1):
                     conn = await super().connect(make_conninfo("", **attempt), **options)
+                    _opened.add(conn)
                     if target.writes:
                         try:
                             cursor = conn.cursor(row_factory=tuple_row)
@@ -105,6 +109,11 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
                 _failed_at.pop(_place(attempt), None)
                 return conn
         raise _summary(errors)
+
+
+def open_sockets() -> list[int]:
+    """The descriptors of all such connections that this process has open."""
+    return [conn.fileno() for conn in list(_opened) if not conn.closed]
 
 
 def _target(conninfo: str, options: Mapping[str, Any]) -> tuple[_Target, dict[str, Any]]:

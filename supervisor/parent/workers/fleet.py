@@ -44,6 +44,7 @@ from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
+from supervisor.wire import program_marks
 from supervisor.wire.messages import BootFailed, Drained, Hungry, Isolated, Message, More, Ready, Starting
 from supervisor.wire.scoreboard import WorkerState
 from supervisor.worker.main import WorkerConfig
@@ -263,6 +264,9 @@ class Fleet:
     # ---- endings
 
     def _exited(self, worker: WorkerProcess, code: int | None) -> None:
+        # First of all: no job may run again beside the programs of its earlier run.
+        if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.number)):
+            log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
         # An exit code alone proves nothing, because a handler may call os._exit with any code. The state that the
         # worker writes on its scoreboard before it leaves is proof.

@@ -1,0 +1,28 @@
+"""`outlive`: how a handler says that a program is meant to stay.
+
+Elsewhere: ending the other programs (worker/leftovers/programs.py).
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, Literal
+
+outlived: Final[ContextVar[str | None]] = ContextVar("supervisor_outlived", default=None)
+
+
+@contextmanager
+def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
+    """Let the programs that are started in this block live longer than *what*.
+
+    Args:
+        what: "run": they stay if this run is stopped, and end with the worker. That suits a helper that later jobs use
+            too. "worker": the service never ends them.
+    """
+    if what not in ("run", "worker"):
+        raise ValueError(f'outlive({what!r}): a program can outlive the "run" or the "worker"')
+    token = outlived.set(what)
+    try:
+        yield
+    finally:
+        outlived.reset(token)

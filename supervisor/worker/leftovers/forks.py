@@ -1,0 +1,104 @@
+"""Makes a fork of a worker an ordinary process. Handlers fork through `multiprocessing`, or with `os.fork`.
+
+    signals      have their usual effect again, and the worker does not hear of them
+    descriptors  of the worker lead to /dev/null: its channel, connections, lifeline and event loop
+    scoreboard   is unmapped
+
+The descriptors are not closed, because objects in the fork still have their numbers and may use or close them.
+
+Always true: the worker's signals are blocked from before the fork until its handlers are gone, so a `terminate()` right
+after the start reaches only the fork. A fork that leaves the handler exits; it never ends a job or claims one.
+"""
+
+import contextlib
+import faulthandler
+import os
+import signal
+import stat
+import sys
+import threading
+import traceback
+from collections.abc import Iterable, Iterator
+from typing import Final, NoReturn
+
+from supervisor.db.connections.server_choice import open_sockets
+from supervisor.runtime import log
+from supervisor.wire.scoreboard import Scoreboard
+
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+
+inside = False
+"""Whether this process is a fork of a worker."""
+_own: Final[dict[int, os.stat_result]] = {}
+_forking: Final = threading.local()
+
+
+def descriptors() -> set[int]:
+    """The descriptors that are open, without the standard streams."""
+    return {fd for fd, _ in _open(map(int, os.listdir("/proc/self/fd"))) if fd > 2}
+
+
+def keep_from_forks(fds: Iterable[int]) -> None:
+    """Let no fork and no program get *fds*."""
+    for fd, status in _open(fds):
+        _own[fd] = status
+        os.set_inheritable(fd, False)
+
+
+def prepare(board: Scoreboard) -> None:
+    """Clean every later fork of this worker."""
+    for fd, status in _open(descriptors()):
+        if stat.S_ISFIFO(status.st_mode):  # pipes to the helpers of `multiprocessing`, which end when all are closed
+            os.set_inheritable(fd, False)
+    os.set_inheritable(board.fault_fd(), False)
+    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=lambda: _clean(board))
+
+
+def leave(error: BaseException | None) -> NoReturn:
+    """End a fork that has left the handler, as Python ends a program that has returned or has raised *error*."""
+    code: object = error.code if isinstance(error, SystemExit) else None if error is None else 1
+    try:
+        if error is not None and not isinstance(error, SystemExit):
+            traceback.print_exception(error)
+        elif not isinstance(code, int | None):
+            sys.stderr.write(f"{code}\n")
+        log.flush()
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(code if isinstance(code, int) else 0 if code is None else 1)
+
+
+def _open(fds: Iterable[int]) -> Iterator[tuple[int, os.stat_result]]:
+    for fd in fds:
+        with contextlib.suppress(OSError):
+            yield fd, os.fstat(fd)
+
+
+def _block() -> None:
+    _forking.blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+
+
+def _unblock() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.blocked)
+
+
+def _clean(board: Scoreboard) -> None:
+    global inside
+    try:
+        if inside:  # a fork of a fork: what it inherits is the handler's own
+            return
+        inside = True
+        signal.set_wakeup_fd(-1)
+        for number in _SIGNALS:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+        faulthandler.disable()
+        log.copy_to(None)
+        board.close()
+        same = [fd for fd, status in _open(_own) if os.path.samestat(status, _own[fd])]
+        nothing = os.open(os.devnull, os.O_RDWR)
+        for fd in (*same, *open_sockets()):
+            os.dup2(nothing, fd, inheritable=False)
+        os.close(nothing)
+    finally:
+        _unblock()

@@ -1,0 +1,239 @@
+"""Ends the programs that a run has started when the run is stopped, and all others when the worker ends.
+
+    a run starts a program --> it has the run's mark, and so have its children (wire/program_marks.py)
+    the run is stopped     --> SIGTERM, and SIGKILL a moment later; the run ends only when they are gone
+    the worker ends        --> the same for all marks of the worker; after a death, the parent kills them
+
+A program inherits its mark, so the worker takes the mark itself for the moment of the start. A fork sets its own.
+What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
+pool does not survive their death.
+
+Always true: a call that waits for a program raises CancelledError if the program is ended for its run. So a handler
+that ignores exit codes does not go on with half of the work.
+
+Elsewhere: programs that are meant to stay (model/outlive.py); the end of such a run (worker/run.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+import multiprocessing.util
+import os
+import resource
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from supervisor.model.outlive import outlived
+from supervisor.runtime import log
+from supervisor.wire import program_marks
+from supervisor.wire.program_marks import LIMIT
+
+if TYPE_CHECKING:
+    from supervisor.worker.run import Run
+
+GRACE_S: Final = 1.0
+"""From SIGTERM to SIGKILL."""
+SHORT_GRACE_S: Final = 0.25
+"""The same at the deadline of a drain."""
+_LOOK_EVERY_S: Final = 0.05
+_POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
+_HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
+
+logger = log.get_logger("worker")
+
+
+class _Marks:
+    """The marks of this process: its own, and those that it gives to programs."""
+
+    def __init__(self, marks: range) -> None:
+        self.all = marks
+        self.own = marks[0]
+        self.none, self._hard = resource.getrlimit(LIMIT)
+        self.of_runs: Iterator[int] | None = (marks[1 + n % (len(marks) - 1)] for n in itertools.count())
+        self.turn = threading.RLock()
+
+    def take(self, mark: int) -> None:
+        resource.setrlimit(LIMIT, (mark, self._hard))
+
+    def for_run(self) -> int:
+        assert self.of_runs is not None
+        with self.turn:
+            return next(self.of_runs)
+
+    def for_program(self) -> int:
+        """The mark of a program that the caller starts."""
+        stays = outlived.get()
+        if stays == "worker":
+            return self.none
+        run = running()
+        if stays or run is None or self.of_runs is None or _for_all_jobs():
+            return self.own
+        with self.turn:
+            run.programs = run.programs or Programs(self.for_run)
+        return run.programs.marks[-1]
+
+
+_marks: _Marks | None = None
+_loop: asyncio.AbstractEventLoop | None = None
+_forking: Final = threading.local()
+
+
+class Programs:
+    """The programs of one run."""
+
+    def __init__(self, new_mark: Callable[[], int]) -> None:
+        self._new_mark = new_mark
+        self.marks = [new_mark()]
+        self.ended: list[int] = []
+        """The pids of those that were told to end."""
+        self._endings: list[Future[None]] = []
+
+    def end(self, run: Run) -> None:
+        """Begin to end those that run now. The handler may start further ones, to clean up."""
+        mark = self.marks[-1]
+        self.marks.append(self._new_mark())
+        pids = program_marks.marked(range(mark, mark + 1))
+        if pids and _loop is not None:
+            self.ended += pids
+            program_marks.send(pids, signal.SIGTERM)
+            grace_s = SHORT_GRACE_S if run.stop_reason == "drain" else GRACE_S
+            self._endings.append(asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop))
+            logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
+
+    async def gone(self, run: Run) -> None:
+        """End the rest, because the handler has returned. Returns when all have ended."""
+        self.end(run)
+        await asyncio.gather(*map(asyncio.wrap_future, self._endings))
+        for mark in self.marks:  # a program may have been just starting when the others were told
+            program_marks.kill(range(mark, mark + 1))
+
+
+def running() -> Run | None:
+    """The run to which the calling task or thread belongs, unless it has ended."""
+    run = cast("Run | None", log.owner())
+    return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None
+
+
+def wrap_starts() -> None:
+    """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
+    popen: Any = subprocess.Popen
+    popen.__init__ = _marking(popen.__init__)
+    popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
+    os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn), _marking(os.posix_spawnp)
+    os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
+    multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
+    os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
+
+
+def follow(marks: range) -> None:
+    """Give *marks* to the programs that this worker starts from now on."""
+    global _marks
+    found = _Marks(marks)
+    try:
+        found.take(found.own)
+    except (OSError, ValueError) as error:
+        logger.warning(
+            "programs.not_followed",
+            reason=f"the limit of file locks cannot be set: {error}",
+            did="leaves the programs that handlers start running when their run or worker ends",
+            remedy="start the service with `ulimit -x unlimited`",
+        )
+    else:
+        _marks = found
+
+
+def use_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Let *loop* wait for the programs of stopped runs."""
+    global _loop
+    _loop = loop
+
+
+def end_all(grace_s: float) -> None:
+    """End the programs of this worker, which is about to exit."""
+    if _marks is None or not (pids := program_marks.marked(_marks.all)):
+        return
+    program_marks.send(pids, signal.SIGTERM)
+    logger.info("programs.ended", pids=pids[:20], reason="their worker ends")
+    for _ in _waits(_marks.all, grace_s):
+        time.sleep(_LOOK_EVERY_S)
+
+
+async def _until_gone(marks: range, grace_s: float) -> None:
+    for _ in _waits(marks, grace_s):
+        await asyncio.sleep(_LOOK_EVERY_S)
+
+
+def _waits(marks: range, grace_s: float) -> Iterator[None]:
+    """Yield for as long as programs with *marks* run. After *grace_s*, kill them."""
+    deadline = time.monotonic() + grace_s
+    while program_marks.marked(marks):
+        if time.monotonic() >= deadline:
+            program_marks.kill(marks)
+            return
+        yield
+
+
+def _for_all_jobs() -> bool:
+    """Whether a pool or a helper of `multiprocessing` is starting the process."""
+    modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
+    # The worker itself was called by a fork server.
+    inner = itertools.takewhile(lambda module: module != "supervisor.worker.main", modules)
+    return any(module.endswith(_POOLS + _HELPERS) for module in inner)
+
+
+def _marking(start: Callable[..., Any]) -> Any:
+    @functools.wraps(start)
+    def marking(*arguments: Any, **options: Any) -> Any:
+        if _marks is None:
+            return start(*arguments, **options)
+        mark = _marks.for_program()
+        with _marks.turn:
+            _marks.take(mark)
+            try:
+                return start(*arguments, **options)
+            finally:
+                _marks.take(_marks.own)
+
+    return marking
+
+
+def _waiting(wait: Callable[..., Any]) -> Any:
+    @functools.wraps(wait)
+    def waiting(process: subprocess.Popen[Any], *arguments: Any, **options: Any) -> Any:
+        run = running()
+        if run is None or run.programs is None or process.pid in run.programs.ended:
+            return wait(process, *arguments, **options)
+        programs, answer = run.programs, wait(process, *arguments, **options)
+        if process.pid in programs.ended:
+            run.check_whole()
+        return answer
+
+    return waiting
+
+
+def _system(system: Callable[[Any], int], command: Any) -> int:
+    """Do what `os.system` does, but with a start that is apart from the wait."""
+    if _marks is None:
+        return system(command)
+    code = subprocess.Popen(command, shell=True, close_fds=False, restore_signals=False).wait()  # noqa: S602
+    return code << 8 if code >= 0 else -code
+
+
+def _before_fork() -> None:
+    if _marks is not None:
+        _forking.mark = _marks.for_program()
+
+
+def _in_fork() -> None:
+    if _marks is not None:
+        _marks.own, _marks.of_runs, _marks.turn = _forking.mark, None, threading.RLock()
+        _marks.take(_marks.own)

@@ -1,0 +1,173 @@
+"""Programs and forks that handlers start end with the run that is stopped, or with their worker."""
+
+import signal
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from supervisor.runtime import exit_codes
+from tests.process.shared import db, service, shared, shared_in_file, shares_service  # noqa: F401
+from tests.support import proc
+from tests.support.database import Database
+from tests.support.jobs import enqueue, job
+from tests.support.leaving_handlers import MODULES
+from tests.support.service import Service
+from tests.support.waiting import wait_until
+
+Start = Callable[..., Service]
+ONE = {"handlers": MODULES, "processes": 1, "kill_after_s": 60, "retry_base_s": 0.01}
+
+
+def started(one: Service, job_id: int, count: int = 1) -> int:
+    """The pid of the *count*-th program of a job, when it runs."""
+    path = Path(one.env["TMPDIR"], f"pids-{job_id}")
+    wait_until(lambda: path.exists() and path.read_text().count("\n") >= count, 30, "the program runs")
+    return int(path.read_text().split()[count - 1])
+
+
+def runs(pid: int) -> bool:
+    return (found := proc.look(pid)) is not None and found.alive
+
+
+def until(db: Database, job_id: int, status: str) -> None:
+    db.wait_for("select status from supervisor.jobs where id = %s", status, 30, [job_id])
+
+
+def cancel(db: Database, job_id: int) -> None:
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [[job_id]])
+    until(db, job_id, "cancelled")
+
+
+def notes(db: Database, job_id: int) -> list[str]:
+    return [note for (note,) in db.rows("select note from effects where job_id = %s order by at", [job_id])]
+
+
+@shares_service
+@pytest.mark.parametrize(
+    ("kind", "way"),
+    [
+        *(("l.program", way) for way in ("run", "hidden", "deaf", "system", "posix_spawn", "fork", "spawn")),
+        *(("l.program_async", way) for way in ("loop", "thread")),
+        ("l.program_batch", ""),
+    ],
+)
+def test_a_stopped_run_ends_its_programs_and_no_others(db: Database, service: Start, kind: str, way: str) -> None:
+    """The job is not done although its handler ignores the exit code, and the worker need not be killed."""
+    one = service(**ONE)
+    [stopped], [neighbour] = enqueue(db, kind, {"way": way}), enqueue(db, "l.program", {"way": "system"})
+    its, other = started(one, stopped), started(one, neighbour)
+
+    cancel(db, stopped)
+
+    wait_until(lambda: not runs(its), 1, "the program has ended")
+    assert runs(other)
+    cancel(db, neighbour)
+    assert notes(db, neighbour) == []  # its wait has raised
+    assert one.events("worker.exited") == []
+
+
+@shares_service
+def test_a_retry_never_meets_the_program_of_the_run_that_timed_out(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [job_id] = enqueue(db, "l.program_async", {"way": "deaf"}, timeout=0.5, max_attempts=2)
+    first = started(one, job_id)
+    started(one, job_id, 2)
+    assert not runs(first)
+    until(db, job_id, "dead")
+    assert "timeout: still running" in job(db, job_id)["last_error"]
+
+
+@shares_service
+def test_a_run_whose_program_was_ended_commits_nothing(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [job_id] = enqueue(db, "l.program", {"way": "transaction"})
+    started(one, job_id)
+    cancel(db, job_id)
+    assert notes(db, job_id) == []
+
+
+@shares_service
+def test_a_pool_of_all_jobs_survives_the_run_that_has_started_its_process(db: Database, service: Start) -> None:
+    service(**ONE)
+    [first] = enqueue(db, "l.shared_pool", {"wait": True})
+    wait_until(lambda: notes(db, first), 30, "the pool has answered")
+    cancel(db, first)
+    [second] = enqueue(db, "l.shared_pool", {"wait": False}, max_attempts=1)
+    until(db, second, "done")
+    assert notes(db, second) == notes(db, first)
+
+
+@shares_service
+def test_os_system_still_returns_the_wait_status(db: Database, service: Start) -> None:
+    service(**ONE)
+    [job_id] = enqueue(db, "l.exit_codes")
+    until(db, job_id, "done")
+    assert notes(db, job_id) == [str([0, 3 << 8, 9])]
+
+
+@shares_service
+def test_a_signal_to_a_fork_ends_the_fork_and_not_the_worker(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [job_id] = enqueue(db, "l.terminate")
+    until(db, job_id, "done")
+    assert notes(db, job_id) == ["(True, [1, 2])"]
+    assert one.events("worker.draining") == []
+
+
+@shares_service
+def test_a_fork_has_no_socket_lock_or_scoreboard_of_the_worker(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [job_id] = enqueue(db, "l.raw_fork", {"how": "return"})  # the test's handlers open a connection of their own
+    until(db, job_id, "done")
+    [job_id] = enqueue(db, "l.rest")
+    fork = started(one, job_id)
+    until(db, job_id, "done")
+
+    def held(pid: int) -> list[str]:
+        shared = ("socket:", "lifeline", "supervisor-board")
+        mapped = [line for line in Path(f"/proc/{pid}/maps").read_text().splitlines() if "supervisor-board" in line]
+        return [target for target in proc.descriptors(pid).values() if any(word in target for word in shared)] + mapped
+
+    assert len(held(one.worker_pids()[0])) >= 7
+    assert [target[:7] for target in held(fork)] == ["socket:"]
+
+
+@shares_service
+@pytest.mark.parametrize("kind", ["l.raw_fork", "l.raw_fork_async"])
+@pytest.mark.parametrize(("how", "code"), [("return", "0"), ("exit", "7"), ("raise", "1")])
+def test_a_fork_that_leaves_the_handler_exits(db: Database, service: Start, kind: str, how: str, code: str) -> None:
+    service(**ONE)
+    [job_id] = enqueue(db, kind, {"how": how})
+    until(db, job_id, "done")
+    assert (notes(db, job_id), job(db, job_id)["attempts"]) == ([code], 1)
+
+
+@pytest.mark.parametrize("end", ["stop", "worker killed", "parent killed", "all killed"])
+def test_programs_end_with_their_worker_unless_they_say_so(db: Database, service: Start, end: str) -> None:
+    one = service(**ONE)
+    [left], [helper], [daemon] = (
+        enqueue(db, "l.leave", {"outlives": outlives, "wait": outlives is not None})
+        for outlives in (None, "run", "worker")
+    )
+    pids = [started(one, job_id) for job_id in (left, helper, daemon)]
+    try:
+        until(db, left, "done")
+        cancel(db, helper)
+        cancel(db, daemon)
+        assert [runs(pid) for pid in pids] == [True, True, True]
+        [worker] = one.worker_pids()
+        if end == "stop":
+            assert one.stop() == exit_codes.OK
+        elif end == "worker killed":
+            proc.kill(worker)
+        else:
+            proc.kill(worker, signal.SIGSTOP)
+            one.kill()
+            proc.kill(worker, signal.SIGKILL if end == "all killed" else signal.SIGCONT)
+            if end == "all killed":
+                service(**ONE)
+        wait_until(lambda: [runs(pid) for pid in pids] == [False, False, True], 20, "only the daemon is left")
+    finally:
+        for pid in filter(runs, pids):
+            proc.kill(pid)
