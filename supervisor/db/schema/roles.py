@@ -173,7 +173,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "bury": _WORKER,
     "move": _WORKER,
     "settle": _WORKER,
-    "discover": _WORKER,
+    "discover": ("worker", "operator", "reader"),
     "low_water": _WORKER,
     "put_back": _WORKER,
     "call_back": _WORKER,
