@@ -15,7 +15,6 @@ import json
 import os
 import select
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -25,6 +24,7 @@ from typing import Any, Final
 
 from supervisor.errors import SupervisorError
 from supervisor.runtime.exit_codes import FAILED
+from supervisor.runtime.package import interpreter
 
 _START_S: Final = 120.0
 _UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and programs may have changed files"
@@ -171,7 +171,7 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
     scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
-        [sys.executable, "-m", "supervisor.testing.rehearsal"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [interpreter(), "-m", "supervisor.testing.rehearsal"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert process.stdin is not None
     assert process.stdout is not None

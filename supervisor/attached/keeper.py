@@ -10,6 +10,7 @@ Always true: `stop` returns when the service has ended. No error of a later star
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import time
 from multiprocessing.connection import Pipe
@@ -33,6 +34,7 @@ class Keeper:
 
     def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:
         self._spec = spec
+        self._owner = os.getpid()
         self._start_timeout_s = start_timeout_s
         self._service_lock = ServiceLock(spec.settings)
         self._stopping = threading.Event()
@@ -56,8 +58,11 @@ class Keeper:
             raise self._refusal
 
     def stop(self) -> None:
-        """End the service. Running jobs may finish until the drain deadline."""
-        if self._stopping.is_set():
+        """End the service. Running jobs may finish until the drain deadline.
+
+        A fork of the owner inherits its blocks and exit functions, but not its service. There this does nothing.
+        """
+        if self._stopping.is_set() or os.getpid() != self._owner:
             return
         self._stopping.set()
         self._stop_write.send_bytes(b"stop")

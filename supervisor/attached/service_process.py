@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.errors import ServiceNotReady
 from supervisor.runtime import stop_budget
+from supervisor.runtime.package import interpreter
 from supervisor.worker.preload_names import PATH_VARIABLE
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ _held: set[int] = set()  # descriptors that a forked child must not keep
 
 
 def hold(fd: int) -> None:
-    """Close *fd* in every process that is forked from now on."""
+    """Keep *fd* from every process that is forked from now on."""
     _held.add(fd)
 
 
@@ -44,10 +45,13 @@ def let_go(fd: int) -> None:
 
 
 def _close_in_fork() -> None:
-    for fd in _held:
-        with contextlib.suppress(OSError):
-            os.close(fd)
-    _held.clear()
+    """Let the descriptors lead nowhere. Their numbers stay taken, because objects in the fork still close them."""
+    if _held:
+        nothing = os.open(os.devnull, os.O_RDWR)
+        for fd in _held:
+            os.dup2(nothing, fd, inheritable=False)
+        os.close(nothing)
+        _held.clear()
 
 
 os.register_at_fork(after_in_child=_close_in_fork)
@@ -79,7 +83,7 @@ class AttachedProcess:
         fd = theirs.fileno()
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", _PROGRAM, str(fd)],
+                [interpreter(), "-m", _PROGRAM, str(fd)],
                 cwd=spec.directory,
                 stdin=subprocess.DEVNULL,
                 pass_fds=[fd],

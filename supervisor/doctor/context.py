@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from supervisor.db.queries.database_health import TableHealth
-from supervisor.db.queries.doctor import Asker, ServerFacts
+from supervisor.db.queries.doctor import Asker, ServerFacts, hears
 from supervisor.settings import Settings
 
 T = TypeVar("T")
@@ -98,6 +98,12 @@ class Context:
     async def pooled(self) -> bool:
         """Whether the address leads through a connection pooler."""
         return await self._once("pooled", self.db.pooled)
+
+    async def hears(self) -> bool:
+        """Whether a test notification arrives at `address`, which must be set. Raises DatabaseUnavailable."""
+        address, patience_s = self.address, self.settings.connect_timeout_s
+        assert address is not None
+        return await self._once("hears", lambda: hears(address, self.schema, connect_timeout_s=patience_s))
 
     async def health(self) -> TableHealth:
         """Sizes, dead rows, old transactions and replication slots."""

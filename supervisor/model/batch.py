@@ -24,7 +24,6 @@ Elsewhere: parameters of other handlers (signature.py); which jobs are called to
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import re
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -34,6 +33,7 @@ from typing import Any, Final, TypeVar
 from pydantic import BaseModel, RootModel
 
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
+from supervisor.model.annotations import inspected
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job, JobTransaction
 from supervisor.model.payload import JsonText
@@ -167,7 +167,7 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
     provided = provided_to(fn)
-    own = [one for one in inspect.signature(fn).parameters if one not in provided]
+    own = [one for one in inspected(fn).parameters if one not in provided]
     annotations = annotations_of(kind, fn, provided)
     if len(own) != 1 or typing.get_origin(annotations.get(own[0])) is not Batch:
         raise InvalidHandler(

@@ -20,6 +20,7 @@ from typing import (
 )
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
+from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import signature_of
 from supervisor.model.bound_handler import BoundHandler
@@ -252,7 +253,7 @@ class Handler(BoundHandler[P]):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the function itself, without the queue. What start hooks make in a worker must be passed too."""
         if self.signature.provided:
-            passed = inspect.signature(self.fn).bind_partial(*args, **kwargs).arguments
+            passed = inspected(self.fn).bind_partial(*args, **kwargs).arguments
             for name, hook in self.signature.provided.items():
                 if name not in passed:
                     why = f"only a worker fills it, by the start hook {hook.name}"

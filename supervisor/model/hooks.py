@@ -33,6 +33,7 @@ from datetime import timedelta
 from typing import Any, Concatenate, Final, Generic, NoReturn, Protocol, TypeVar, cast, overload
 
 from supervisor.errors import InvalidHook, InvalidJob
+from supervisor.model.annotations import inspected
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_seconds
 
@@ -83,7 +84,7 @@ class Hook:
         self.fn = fn
         self.name = f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', repr(fn))}"
         self.takes = provided_to(fn)
-        parameters = inspect.signature(fn).parameters.values()
+        parameters = inspected(fn).parameters.values()
         by_position = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
         if len(by_position) < given and not any(one.kind is one.VAR_POSITIONAL for one in parameters):
             raise InvalidHook(self.name, f"must take {given} arguments, but takes {len(by_position)}")
@@ -252,7 +253,7 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
 
 def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     """Return the start hooks whose values *fn* takes, by parameter."""
-    parameters = inspect.signature(fn).parameters.values()
+    parameters = inspected(fn).parameters.values()
     return {one.name: one.default.hook for one in parameters if isinstance(one.default, Provided)}
 
 

@@ -25,6 +25,7 @@ from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
+from supervisor.model.annotations import written_in
 from supervisor.model.payload import JsonText, encode_value
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
@@ -133,9 +134,9 @@ def _annotation(fn: Callable[..., object]) -> Any:
     while isinstance(fn, partial):
         fn = fn.func
     inner = inspect.unwrap(fn)
-    if not hasattr(inner, "__annotations__"):  # an object that can be called
+    if not (inspect.isroutine(inner) or inspect.isclass(inner)):  # an object that can be called
         inner = type(inner).__call__
-    written = getattr(inner, "__annotations__", {}).get("return", Any)
+    written = written_in(inner).get("return", Any)
     try:
         found = typing.get_type_hints(
             SimpleNamespace(__annotations__={"return": written}), getattr(inner, "__globals__", {}), include_extras=True

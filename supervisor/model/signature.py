@@ -27,6 +27,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 from pydantic.errors import PydanticSchemaGenerationError
 
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
+from supervisor.model.annotations import inspected, written_in
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
 from supervisor.model.json_round_trip import change
@@ -185,7 +186,7 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
     positional: list[str] = []
     job_parameter: str | None = None
     by_position = True
-    for index, (name, parameter) in enumerate(inspect.signature(fn).parameters.items()):
+    for index, (name, parameter) in enumerate(inspected(fn).parameters.items()):
         if parameter.kind is parameter.POSITIONAL_ONLY:
             raise InvalidHandler(kind, f"parameter {name!r} is positional-only; a payload has names: remove the '/'")
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
@@ -239,9 +240,7 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
     inner = inspect.unwrap(fn)
     try:
         written = {
-            name: value
-            for name, value in inspect.get_annotations(inner).items()
-            if name != "return" and name not in provided
+            name: value for name, value in written_in(inner).items() if name != "return" and name not in provided
         }
         scope = getattr(inner, "__globals__", {})
         return typing.get_type_hints(SimpleNamespace(__annotations__=written), scope, include_extras=True)

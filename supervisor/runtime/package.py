@@ -1,4 +1,4 @@
-"""How this package was installed: where its manual and its examples are, and which command adds an extra.
+"""How this package was installed: where its Python, its manual and its examples are, and which command adds an extra.
 
 Always true: no command asks an index for `pg-supervisor`, where that name may belong to another project. A command
 names the packages of the extra instead. So it keeps this version, and works after the wheel's file has been deleted.
@@ -18,6 +18,24 @@ from supervisor.errors import SupervisorError
 
 _NAME: Final = "pg-supervisor"
 _SOURCE: Final = Path(__file__).resolve().parents[2]
+
+
+def interpreter() -> str:
+    """The path of this environment's Python. A server that embeds Python, such as uWSGI, puts itself in sys.executable.
+
+    Raises:
+        FileNotFoundError: There is none.
+    """
+    name = Path(sys.executable or "").name
+    if "python" in name and "wsgi" not in name:
+        return sys.executable
+    beside = Path(sys.prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
+    if beside.exists():
+        return str(beside)
+    raise FileNotFoundError(
+        f"sys.executable is {sys.executable!r}, which is not Python, and there is no {beside}: set sys.executable to "
+        "the Python of your application (in uWSGI: py-sys-executable)"
+    )
 
 
 def shipped_files() -> Path:

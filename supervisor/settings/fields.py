@@ -101,6 +101,12 @@ class Fields(BaseSettings):
         None,
         says="`SUPERVISOR_DATABASE_URL`",
     )
+    direct_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
+        "Hosts of these addresses that look like a pooler, but give each connection a session of its own: "
+        "`db.internal,proxy:6432`. Never name a pooler in transaction mode.",
+        (),
+        says="none",
+    )
     schema_: str = _setting(
         "Schema that contains the tables and functions.",
         "supervisor",

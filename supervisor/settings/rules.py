@@ -19,7 +19,7 @@ from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, m
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
-from supervisor.runtime import encryption, secrets
+from supervisor.runtime import direct_hosts, encryption, secrets
 from supervisor.settings.environment import (
     BROKERS,
     SECRETS,
@@ -208,6 +208,7 @@ class Settings(Fields):
         self._remember()
 
     def _remember(self) -> None:
+        direct_hosts.use(self.direct_hosts)
         for secret in SECRETS:
             if value := getattr(self, secret):
                 secrets.remember(secrets.parse(value.get_secret_value()))

@@ -263,6 +263,22 @@ async def test_a_worker_may_rebuild_and_not_drop(db: Database, roles: Roles) -> 
     assert left(db) == [index], "and no second one is made"
 
 
+async def test_behind_a_proxy_that_keeps_sessions_it_rebuilds_and_gives_way(db: Database, server: Server) -> None:
+    """The proxy reports a process id of its own, which no lock of the server has."""
+    bloat(db)
+    holder = hold(db, "a writer")
+    slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
+    with PgBouncer(server, mode="session") as proxy, capture_logs() as log:
+        async with rebuilding(db, proxy.conninfo(db.name), limits=slow, direct_hosts=f"127.0.0.1:{proxy.port}") as one:
+            looking = asyncio.create_task(one.look())
+            await wait_until_async(lambda: under_way(db))
+            async with await db.aconnect() as conn, asyncio.timeout(15):
+                await conn.execute("vacuum supervisor.job")
+            await looking
+    holder.rollback()
+    assert [line["event"] for line in log] == ["rebuild.begun", "rebuild.gave_way"]
+
+
 async def test_behind_a_pooler_it_needs_a_direct_address(db: Database, server: Server) -> None:
     bloat(db)
     with PgBouncer(server) as pooler:

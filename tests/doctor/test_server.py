@@ -66,6 +66,15 @@ def test_a_database_that_cannot_hold_any_text(server: Server, encoding: str, wor
         db.drop()
 
 
+def test_a_proxy_that_keeps_sessions_is_told_from_a_transaction_pooler(db: Database) -> None:
+    with PgBouncer(db.server, mode="session") as proxy:
+        behind, host = Patient(db, proxy.conninfo(db.name)), f"127.0.0.1:{proxy.port}"
+        [found] = matching(behind.ask(listen=True), "pooler", WARNING)
+        assert found.remedy == f"set SUPERVISOR_DIRECT_HOSTS={host}"
+        assert matching(behind.ask(listen=True, direct_hosts=host), "pooler", OK)
+        assert not matching(behind.ask(direct_hosts="127.0.0.1:1"), "pooler", OK)
+
+
 def test_behind_a_pooler(patient: Patient) -> None:
     """The doctor detects the pooler and the lost notifications. Behind a pooler, the role's own settings apply."""
     db = patient.db

@@ -64,6 +64,41 @@ def test_it_runs_jobs_inside_the_block_and_leaves_the_process_as_it_was(db: Data
     assert {thread.name for thread in threading.enumerate()}.isdisjoint({"supervisor_service"})
 
 
+def test_a_fork_that_leaves_the_block_touches_neither_the_service_nor_its_own_files(
+    db: Database, tmp_path: Path
+) -> None:
+    """As a worker of `gunicorn --preload` does. Its files may get the numbers of the owner's descriptors."""
+    code = f"""if True:
+        import os, sys
+        from supervisor import supervisor_service
+        with supervisor_service():
+            if not (fork := os.fork()):
+                files = [open("{tmp_path}/own-%d" % n, "wb", buffering=0) for n in range(20)]
+            else:
+                print(os.waitpid(fork, 0)[1], flush=True)
+                sys.stdin.read()
+        if not fork:
+            for file in files:
+                file.write(b"mine")
+    """
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT
+    ) as owner:
+        assert owner.stdout is not None
+        assert owner.stdout.readline() == b"0\n"
+        ran(db)
+    assert {path.read_bytes() for path in tmp_path.glob("own-*")} == {b"mine"}
+
+
+def test_it_finds_python_in_a_server_that_embeds_it(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi_python3")
+    with supervisor_service():
+        ran(db)
+    monkeypatch.setattr(sys, "prefix", "/nowhere")
+    with pytest.raises(ServiceNotReady, match="which is not Python, and there is no /nowhere/bin/python3"):
+        supervisor_service().__enter__()
+
+
 @pytest.mark.usefixtures("forked")
 async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
     gate = db.connect(autocommit=False)

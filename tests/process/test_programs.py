@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.process.shared import db, service, shared, shared_in_file, shares_service  # noqa: F401
+from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job

@@ -23,6 +23,7 @@ from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.queue import Holder
 from tests.support.roles import Roles
+from tests.support.servers import LOGINS
 from tests.support.service import ROOT, Service
 
 Start = Callable[..., Service]
@@ -196,3 +197,9 @@ def test_the_dashboard_works_with_a_role_that_may_only_look_or_also_act(
         assert all(answer.status_code >= 400 for answer in ordered)
         assert db.value("select run_at < now() + interval '90 min' from supervisor.job") is True
         assert db.rows("select name from supervisor.queue") == [("mail",)]
+
+
+def test_the_services_of_all_tests_have_only_the_rights_of_a_worker(db: Database, service: Start) -> None:
+    service(processes=1)
+    logged_in = "select distinct usename::text from pg_stat_activity where datname = %s and application_name ~ '^pg-'"
+    assert db.rows(logged_in, [db.name]) == [(LOGINS["worker"],)]

@@ -1,4 +1,4 @@
-"""A real PgBouncer in transaction mode in front of a test's server."""
+"""A real PgBouncer, by default in transaction mode, in front of a test's server."""
 
 import shutil
 import subprocess
@@ -27,7 +27,7 @@ listen_port = {port}
 unix_socket_dir =
 auth_type = plain
 auth_file = {dir}/users.txt
-pool_mode = transaction
+pool_mode = {mode}
 default_pool_size = {pool}
 max_client_conn = 500
 ignore_startup_parameters = extra_float_digits
@@ -39,9 +39,10 @@ pidfile =
 class PgBouncer:
     """`with PgBouncer(server) as pooler: ... pooler.conninfo("db")`."""
 
-    def __init__(self, server: Server, *, pool: int = 10) -> None:
+    def __init__(self, server: Server, *, pool: int = 10, mode: str = "transaction") -> None:
         self._server = server
         self._pool = pool
+        self._mode = mode
         self.port = free_port()
         self._process: subprocess.Popen[bytes] | None = None
         self._dir = Path(tempfile.mkdtemp(prefix="pgb-", dir="/tmp"))
@@ -57,7 +58,9 @@ class PgBouncer:
         users = "".join('"{}" "{}"\n'.format(user, PASSWORD.replace('"', '""')) for user in (ROLE, *LOGINS.values()))
         (self._dir / "users.txt").write_text(users)
         (self._dir / "pgbouncer.ini").write_text(
-            _CONFIG.format(server_port=self._server.port, port=self.port, dir=self._dir, pool=self._pool)
+            _CONFIG.format(
+                server_port=self._server.port, port=self.port, dir=self._dir, pool=self._pool, mode=self._mode
+            )
         )
         if account:
             shutil.chown(self._dir, account.uid, account.gid)

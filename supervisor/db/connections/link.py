@@ -35,7 +35,7 @@ from psycopg.rows import tuple_row
 from supervisor.db.connections.server_choice import REFUSES, ServerConnection
 from supervisor.db.connections.service_connection import ServiceConnection, hang_up
 from supervisor.errors import DatabaseUnavailable, SessionClosed
-from supervisor.runtime import secrets
+from supervisor.runtime import direct_hosts, secrets
 
 T = TypeVar("T")
 
@@ -78,10 +78,10 @@ _OWN_FORMS: Final = {
 # Behind a pooler it does not. There the third column sets only what a pooler keeps for each client, and only if the
 # role's default does not fit.
 _SETUP: Final = """
-select pg_backend_pid() = %(pid)s::int,
+select %(direct)s or pg_backend_pid() = %(pid)s::int,
        (select count(set_config(s.name, s.value, false))
           from unnest(%(names)s::text[], %(values)s::text[]) as s (name, value)
-         where pg_backend_pid() = %(pid)s::int and current_setting(s.name, true) is not null),
+         where (%(direct)s or pg_backend_pid() = %(pid)s::int) and current_setting(s.name, true) is not null),
        (select count(set_config(s.name, s.value, false))
           from unnest(%(forms)s::text[], %(as)s::text[]) as s (name, value)
          where current_setting(s.name) not like s.value || '%%')
@@ -185,7 +185,7 @@ async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
 
     Nothing is set behind a pooler. There each transaction may run in another session: other clients would get our
     settings and prepared statements, and we would miss them. A pooler is recognised by the process id that it reports,
-    which is not the one of the session.
+    which is not the one of the session. For exceptions see runtime/direct_hosts.py.
     """
     await _set_up(conn, statement_timeout, own=False)
 
@@ -211,6 +211,7 @@ def _settings(conn: AsyncConnection | Connection, statement_timeout: str, *, own
     chosen = {**_LIMITS, **(_OWN_FORMS if own else {}), "statement_timeout": statement_timeout}
     forms = _FORMS if own else {}
     return {
+        "direct": direct_hosts.has(conn.info.host, conn.info.port),
         "pid": conn.info.backend_pid,
         "names": list(chosen),
         "values": list(chosen.values()),

@@ -30,6 +30,7 @@ from supervisor.db.queries.schedules import Schedule, read_schedules
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
+from supervisor.runtime import direct_hosts
 
 LOCK_WAIT_MS: Final = 1000
 HEAR_S: Final = 3.0
@@ -163,7 +164,13 @@ class Asker:
     async def pooled(self) -> bool:
         """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
         [[pid]] = await self._rows("doctor_pid")
-        return bool(pid != self._conn.info.backend_pid)
+        info = self._conn.info
+        return bool(pid != info.backend_pid) and not direct_hosts.has(info.host, info.port)
+
+    @property
+    def host(self) -> str:
+        """The host and port of the connection, as SUPERVISOR_DIRECT_HOSTS takes them."""
+        return f"{self._conn.info.host}:{self._conn.info.port}"
 
     async def server(self) -> ServerFacts:
         """The server's version and limits, and the settings with which sessions of this role begin."""

@@ -134,6 +134,12 @@ async def opened(
         await conn.close()
 
 
+async def own_pid(conn: AsyncConnection, schema: str) -> int:
+    """The process id of the session. A proxy reports another one to the driver."""
+    [[pid]] = await rows(conn, schema, "rebuild_pid")
+    return int(pid)
+
+
 class Pooled(Exception):
     """The address leads through a transaction pooler."""
 

@@ -139,3 +139,7 @@ select %(index_name)s, %(outcome)s, clock_timestamp(), clock_timestamp() + make_
        before_bytes = excluded.before_bytes,
        after_bytes = excluded.after_bytes,
        reason = excluded.reason
+
+
+-- rebuild_pid: read the process id of this session.
+select pg_catalog.pg_backend_pid()

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from supervisor.db.queries.doctor import hears
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import DatabaseUnavailable
@@ -12,6 +11,15 @@ async def pooler(context: Context) -> Iterable[Verdict]:
     """Checks whether SUPERVISOR_DATABASE_URL leads through a connection pooler."""
     if not await context.pooled():
         return [ok("the address leads directly to the server")]
+    if await _keeps_sessions(context):
+        return [
+            warning(
+                "the address leads through a proxy that keeps each connection's session, but the service takes it for "
+                "a pooler in transaction mode: statements have no time limit and are not prepared, and indexes are "
+                "not rebuilt",
+                f"set SUPERVISOR_DIRECT_HOSTS={context.db.host}",
+            )
+        ]
     found = [
         note(
             "the address leads through a pooler: jobs run, but statements are not prepared, which costs time",
@@ -29,6 +37,16 @@ async def pooler(context: Context) -> Iterable[Verdict]:
     return found
 
 
+async def _keeps_sessions(context: Context) -> bool:
+    """Whether a notification reaches an idle connection to SUPERVISOR_DATABASE_URL. Then it has kept its session."""
+    if context.address is None or context.settings.listen_database_url is not None or not context.settings.wake:
+        return False
+    try:
+        return await context.hears()
+    except DatabaseUnavailable:  # `listening` reports it
+        return False
+
+
 async def listening(context: Context) -> Iterable[Verdict]:
     """Sends a notification, and checks that it arrives at the address that LISTEN uses."""
     if not context.settings.wake:
@@ -37,7 +55,7 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [ok("not tested here")]
     named = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else "SUPERVISOR_DATABASE_URL"
     try:
-        heard = await hears(context.address, context.schema, connect_timeout_s=context.settings.connect_timeout_s)
+        heard = await context.hears()
     except DatabaseUnavailable as error:
         return [
             problem(

@@ -136,7 +136,8 @@ class Reindexer:
         except reindex_sql.Pooled:
             self._refuse(
                 "the database's address leads through a transaction pooler, where a rebuild's limits would be lost",
-                "set SUPERVISOR_LISTEN_DATABASE_URL to a direct address",
+                "set SUPERVISOR_LISTEN_DATABASE_URL to a direct address; if it is one, or leads through a pooler in "
+                "session mode, name its host in SUPERVISOR_DIRECT_HOSTS",
                 None,
             )
         except RebuildRefused as refused:

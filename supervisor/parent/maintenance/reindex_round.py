@@ -138,7 +138,7 @@ class ReindexRound:
 
     async def _minding(self, index: IndexFigures, work: Awaitable[T]) -> T:
         """Await *work*. If another session waits for its locks, cancel it and raise GaveWay."""
-        pid = self.conn.info.backend_pid
+        pid = await reindex_sql.own_pid(self.conn, self._schema)
         doing = asyncio.ensure_future(work)
         try:
             while not (await asyncio.wait({doing}, timeout=self._limits.step_s))[0]:

@@ -1,0 +1,33 @@
+"""Names that only type checkers import are an error only where a type is needed, on every version of Python."""
+
+import sys
+from typing import Any
+
+import pytest
+
+from supervisor import Batch
+from supervisor.errors import InvalidHandler
+from supervisor.model import batch, signature
+from supervisor.model.hooks import provided_to
+from supervisor.model.return_values import returns_nothing
+
+
+def function(head: str) -> Any:
+    """A function whose annotations are not evaluated at its definition. From 3.14 on that needs no import."""
+    scope: dict[str, Any] = {"Batch": Batch}
+    exec(("" if sys.version_info >= (3, 14) else "from __future__ import annotations\n") + f"def f{head}: ...", scope)
+    return scope["f"]
+
+
+def test_a_return_type_may_be_missing() -> None:
+    fn = function("(n: int) -> list[Missing] | None")
+    assert provided_to(fn) == {}
+    assert signature.annotations_of("k", fn, ()) == {"n": int}
+    assert signature.read("k", fn).job_parameter is None
+    assert not returns_nothing(fn, each=False)
+    assert batch.signature_of("k", function("(items: Batch[dict[str, int]]) -> Missing"), 10).job_parameter is None
+
+
+def test_a_missing_type_of_a_parameter_is_named() -> None:
+    with pytest.raises(InvalidHandler, match="name 'Missing', which is not there at run time"):
+        signature.read("k", function("(n: list[Missing]) -> None"))
