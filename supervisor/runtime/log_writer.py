@@ -17,10 +17,10 @@ from __future__ import annotations
 
 import json
 import os
-import queue
 import threading
 import time
 from collections.abc import Callable
+from queue import SimpleQueue  # by name: gevent may replace it in its module later
 from typing import Final
 
 MAX_LINES: Final = 4_000
@@ -50,7 +50,7 @@ class LogWriter:
 
     def _fresh(self) -> None:
         # A signal handler that logs may interrupt `put` and call it again. SimpleQueue allows that, Queue does not.
-        self._queue: queue.SimpleQueue[bytes | threading.Event] = queue.SimpleQueue()
+        self._queue: SimpleQueue[bytes | threading.Event] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._lock = threading.RLock()
         self._reported = self.dropped

@@ -11,9 +11,9 @@ The threads are daemons, so a handler that never returns does not keep the proce
 """
 
 import asyncio
-import queue
 import threading
 from collections.abc import Callable
+from queue import Empty, SimpleQueue  # by name: gevent may replace them in their module later
 from typing import Any
 
 _AGAIN_S = 0.05
@@ -35,7 +35,7 @@ class Threads:
         self._loop = loop
         self._on_idle = on_idle
         self._idle_s = idle_s
-        self._calls: queue.SimpleQueue[_Call] = queue.SimpleQueue()
+        self._calls: SimpleQueue[_Call] = SimpleQueue()
         self._count = 0
         self._busy = 0
         self._pause = threading.Event()
@@ -72,7 +72,7 @@ class Threads:
     def _next(self) -> _Call:
         try:
             return self._calls.get(timeout=self._idle_s)
-        except queue.Empty:
+        except Empty:
             self._on_idle()
             return self._calls.get()
 

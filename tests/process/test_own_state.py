@@ -146,8 +146,25 @@ def test_an_exit_function_that_hangs_is_interrupted_and_the_next_one_runs(servic
     assert one.events("exit.interrupted")
 
 
-def test_the_patches_of_gevent_are_refused_by_name(db: Database, tmp_path: Path) -> None:
+def test_gevents_patch_of_threads_is_refused_by_name(db: Database, tmp_path: Path) -> None:
     code = "from gevent import monkey\nmonkey.patch_all()"
     with Service(db, processes=1, **application(tmp_path, code)) as one:
         assert one.wait_exit() == exit_codes.CONFIG
         assert "gevent has patched" in one.wait_event("handlers.failed")["reason"]
+
+
+def test_the_other_patches_of_gevent_work(db: Database, service: Start, tmp_path: Path) -> None:
+    code = """
+        import gevent.monkey
+
+        gevent.monkey.patch_all(thread=False)
+
+        @handler("green")
+        def green(job: Job) -> None:
+            total = sum(one.get() for one in [gevent.spawn(abs, -n) for n in range(4)])
+            with job.transaction() as conn:
+                conn.execute("insert into effects values (%s, '', 0, 0, now(), %s)", [job.id, str(total)])
+    """
+    one = service(processes=1, **application(tmp_path, code))
+    assert run(db, "green") == run(db, "green") == ["6"]
+    assert one.stop() == exit_codes.OK

@@ -6,7 +6,7 @@
     context.py          each job has its own decimal context
     seeds.py            each worker has its own random numbers
     exit_functions.py   a clean stop calls the functions of `atexit` and flushes the handlers of `logging`
-    green_threads.py    the patches of gevent are refused
+    green_threads.py    gevent's patch of threads is refused
 
 Always true: a job that does none of this pays for none of it. The functions of the standard library that are wrapped
 here work as before in every process but a worker.

@@ -58,16 +58,17 @@ class _Marks:
         self.all = marks
         self.own = marks[0]
         self.none, self._hard = resource.getrlimit(LIMIT)
-        self.of_runs: Iterator[int] | None = (marks[1 + n % (len(marks) - 1)] for n in itertools.count())
+        self.in_fork = False
         self.turn = threading.RLock()
+        """Held while this process has the mark of a program. No hook of a fork may wait for it."""
+        self._noting = threading.Lock()
+        self._runs = itertools.count()
 
     def take(self, mark: int) -> None:
         resource.setrlimit(LIMIT, (mark, self._hard))
 
     def for_run(self) -> int:
-        assert self.of_runs is not None
-        with self.turn:
-            return next(self.of_runs)
+        return self.all[1 + next(self._runs) % (len(self.all) - 1)]
 
     def for_program(self) -> int:
         """The mark of a program that the caller starts."""
@@ -75,9 +76,9 @@ class _Marks:
         if stays == "worker":
             return self.none
         run = running()
-        if stays or run is None or self.of_runs is None or _for_all_jobs():
+        if stays or run is None or self.in_fork or _for_all_jobs():
             return self.own
-        with self.turn:
+        with self._noting:
             run.programs = run.programs or Programs(self.for_run)
         return run.programs.marks[-1]
 
@@ -235,5 +236,5 @@ def _before_fork() -> None:
 
 def _in_fork() -> None:
     if _marks is not None:
-        _marks.own, _marks.of_runs, _marks.turn = _forking.mark, None, threading.RLock()
+        _marks.own, _marks.in_fork, _marks.turn = _forking.mark, True, threading.RLock()
         _marks.take(_marks.own)
