@@ -141,7 +141,7 @@ def _nowhere(conninfo: str) -> str:
 def shop(db: Database, mount: str, **env: str) -> Iterator[httpx.Client]:
     """An application with the dashboard in it."""
     port = free_port()
-    base = {key: value for key, value in Service(db).env.items() if key != "SUPERVISOR_HEALTH_PORT"}
+    base = {key: value for key, value in Service(db, roles="operator").env.items() if key != "SUPERVISOR_HEALTH_PORT"}
     process = warm.Popen(
         [sys.executable, "-m", "tests.support.mounted", str(port)], cwd=ROOT, env={**base, "MOUNT": mount, **env}
     )

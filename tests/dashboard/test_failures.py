@@ -104,7 +104,7 @@ def test_a_failure_is_rehearsed_and_retried_a_few_jobs_at_first(
     db.execute("create table writes (n int)")
     for n in (1, 2, 7):
         dead(db, "r.sync", f'{{"n": {n}}}')
-    page = dashboard(handlers=MODULE)
+    page = dashboard(handlers=MODULE, roles="operator worker")
     [one] = page.json("/failures")["failures"]
 
     def ended(data: dict[str, Any]) -> bool:

@@ -49,7 +49,7 @@ def command(one: Service, *words: str) -> Any:
     """Run a command and return its JSON output."""
     done = warm.run(
         [sys.executable, "-m", "supervisor", *words, "--json"],
-        env=one.env, text=True, timeout=30, check=False,
+        env=one.env_of(*words), text=True, timeout=30, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)

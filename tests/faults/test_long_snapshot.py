@@ -15,6 +15,7 @@ from supervisor.model.new_job import NewJob
 from tests.faults.test_outages import Load, wait_out
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
+from tests.support.roles import Roles
 from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_slowly, wait_until
@@ -57,9 +58,11 @@ async def look(db: Database) -> TableHealth:
 
 
 @pytest.mark.timeout(900 if FULL else 120)
-def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, service: Start) -> None:
+def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, roles: Roles, service: Start) -> None:
     """The service reports the age and the owner of the oldest snapshot. db/test_pinned.py counts pages of claims."""
-    one = service(handlers=MODULES, processes=2 if FULL else 1, concurrency=10, watch_every_s=0.5)
+    worker = roles.login("worker")
+    db.server.execute(f"grant pg_read_all_stats to {roles.name_of(worker)}")
+    one = service(database_url=worker, handlers=MODULES, processes=2 if FULL else 1, concurrency=10, watch_every_s=0.5)
     throughput(db, one)  # connections are open, plans are made
     pin = db.connect(autocommit=False, application_name="nightly report")
     pin.execute("set transaction isolation level repeatable read")

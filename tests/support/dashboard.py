@@ -32,14 +32,19 @@ class Dashboard:
     """One `supervisor dashboard`."""
 
     def __init__(
-        self, db: Database | None, *arguments: str, env: dict[str, str] | None = None, **settings: object
+        self,
+        db: Database | None,
+        *arguments: str,
+        env: dict[str, str] | None = None,
+        roles: str = "operator",
+        **settings: object,
     ) -> None:
         given = {"dashboard_port": "auto", **settings}
         read_only = "--read-only" in arguments or bool(settings.get("dashboard_read_only"))
         self._env = (
             {
                 key: value
-                for key, value in Service(db, env=env, roles="reader" if read_only else "operator").env.items()
+                for key, value in Service(db, env=env, roles="reader" if read_only else roles).env.items()
                 if key not in ("SUPERVISOR_HEALTH_PORT", "SUPERVISOR_PROCESSES")
             }
             if db

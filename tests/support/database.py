@@ -16,7 +16,7 @@ import pytest
 
 from supervisor.db.schema.migrate import functions_digest, migrate
 from supervisor.db.schema.roles import grants
-from tests.support.servers import GROUPS, ROLE, Server
+from tests.support.servers import GROUPS, PREFIX, ROLE, Server
 
 TEMPLATE: Final = "supervisor_template"
 SCHEMA: Final = "supervisor"
@@ -92,6 +92,7 @@ class Database:
             if made_by.fetchone() != (functions_digest(schema),):
                 return False
             conn.execute("".join([*grants(schema, GROUPS), _OWN_TABLES]).encode())
+            conn.execute(f'update "{schema}".migration set roles = %s where roles is null'.encode(), [PREFIX])
         self._granted.add(schema)
         return True
 

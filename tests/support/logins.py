@@ -53,7 +53,8 @@ def roles_of(words: Sequence[str]) -> str | None:
 
 def as_login(db: Database, address: str, roles: str, schema: str = SCHEMA) -> str:
     """Return *address* with the login of *roles* in the place of the owner. Other addresses stay as they are."""
-    if roles == OWNER or not _OWNERS_ADDRESS.search(address) or db.name not in address or not db.grant_roles(schema):
+    ours = Database.at(db.conninfo) is not None and db.name in address and _OWNERS_ADDRESS.search(address)
+    if roles == OWNER or not ours or not db.grant_roles(schema):
         return address
     return _OWNERS_ADDRESS.sub(LOGINS[roles], address, count=1)
 

@@ -46,7 +46,8 @@ from tests.support.waiting import wait_until
 VERSIONS: Final = ("15", "16", "18")
 ROLE: Final = "supervisor_test"
 PASSWORD: Final = "p@ss:/?#[]%20 '\"\\ü&=+"
-GROUPS: Final = names("tested")
+PREFIX: Final = "tested"
+GROUPS: Final = names(PREFIX)
 """The queue's roles, by their purpose."""
 LOGINS: Final = {roles: "_".join([ROLE, *roles.split()]) for roles in (*GROUPS, "operator worker")}
 """The login for each set of purposes."""

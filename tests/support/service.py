@@ -35,7 +35,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.support import logins, once, proc, warm
-from tests.support.database import Database
+from tests.support.database import SCHEMA, Database
 from tests.support.waiting import wait_until
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -112,12 +112,16 @@ class Service:
         }
         roles = roles or self._documented_roles()
         for name in self.env.keys() & {"SUPERVISOR_DATABASE_URL", "SUPERVISOR_LISTEN_DATABASE_URL"}:
-            self.env[name] = logins.as_login(db, self.env[name], roles, self.env.get("SUPERVISOR_SCHEMA", db.schema))
+            self.env[name] = logins.as_login(db, self.env[name], roles, self.env.get("SUPERVISOR_SCHEMA", SCHEMA))
 
     def _documented_roles(self) -> str:
         if self._root != ROOT or "--migrate" in self._arguments:
             return logins.OWNER  # another release states other rights
         return "operator worker" if "SUPERVISOR_DASHBOARD_PORT" in self.env else "worker"
+
+    def env_of(self, *words: str) -> dict[str, str]:
+        """The environment of this service for the command *words*, with the login of that command."""
+        return logins.as_documented({**self.env, "SUPERVISOR_DATABASE_URL": self.db.conninfo}, words)
 
     # -- life ---------------------------------------------------------------------------
 

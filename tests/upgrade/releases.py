@@ -23,6 +23,7 @@ import pytest
 from supervisor.db.schema.migrate import known_version
 from tests.support import once, warm
 from tests.support.database import Database
+from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.tools import require
 
@@ -54,7 +55,7 @@ class Release:
         """Run its command line."""
         return warm.run(
             [sys.executable, "-m", "supervisor", *words],
-            cwd=self.root, env=Service(db, root=self.root).env, text=True, timeout=60,
+            cwd=self.root, env=Service(db, root=self.root, roles=OWNER).env, text=True, timeout=60,
         )  # fmt: skip
 
     def producer(self, db: Database, kind: str, seconds: float, pause_s: float) -> subprocess.Popen[str]:
@@ -68,7 +69,7 @@ class Release:
     def _started(self, db: Database, module: str, what: str, seconds: float, pause_s: float) -> subprocess.Popen[str]:
         return warm.Popen(
             [sys.executable, "-m", module, what, str(seconds), str(pause_s)],
-            cwd=self.root, env=Service(db, root=self.root).env,
+            cwd=self.root, env=Service(db, root=self.root, roles=OWNER).env,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
 

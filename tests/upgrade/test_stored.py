@@ -139,7 +139,8 @@ def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_agai
         ("jobs", "answer", str(in_doubt), "charge", "--value", "7"),
         ("needs", "open", "smtp"),
     ):
-        told = warm.run([sys.executable, "-m", "supervisor", *words], cwd=ROOT, env=service.env, text=True, timeout=60)
+        env = service.env_of(*words)
+        told = warm.run([sys.executable, "-m", "supervisor", *words], cwd=ROOT, env=env, text=True, timeout=60)
         assert told.returncode == 0, told.stderr
 
     with service:
