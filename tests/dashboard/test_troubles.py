@@ -139,4 +139,5 @@ def test_many_at_once_share_few_connections(db: Database, dashboard: Start) -> N
     with ThreadPoolExecutor(many) as pool:
         codes = list(pool.map(lambda n: page.get(PATHS[n % len(PATHS)]).status_code, range(many * (5 if FULL else 2))))
     assert set(codes) == {200}
+    page.wait_json("/health", lambda data: data["doctor"], 30)  # the doctor has a connection of its own while it runs
     assert len(db.server_sessions("pg-supervisor dashboard")) <= 4
