@@ -11,6 +11,7 @@ import pytest
 from tests.support.bloat import SESSION, bloat, left, remembered, sizes, under_way
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
+from tests.support.logins import OWNER
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
@@ -28,10 +29,13 @@ def writer(db: Database) -> psycopg.Connection[tuple[Any, ...]]:
 
 
 def hold_one(db: Database, service: Start) -> tuple[Service, psycopg.Connection[tuple[Any, ...]]]:
-    """A service in the middle of a rebuild, which goes on for as long as the transaction."""
+    """A service in the middle of a rebuild, which goes on for as long as the transaction.
+
+    It logs in as the owner. A worker cannot see the age of the transaction, nor drop what a rebuild has left.
+    """
     bloat(db, 60_000 if FULL else 25_000)  # one index above the limit is enough
     holder = writer(db)
-    one = service(processes=1, **EAGER)
+    one = service(processes=1, roles=OWNER, **EAGER)
     wait_until(lambda: under_way(db), 15, "a rebuild is under way")
     wait_until(lambda: left(db), 5, "its new index is there")
     return one, holder
@@ -67,7 +71,7 @@ def test_a_killed_parent_leaves_nothing_for_long(db: Database, service: Start) -
     [index] = remembered(db)
     assert remembered(db)[index][0] == "begun"
     assert left(db) == [f"{index}_ccnew"]
-    other = service(processes=1, **EAGER)
+    other = service(processes=1, roles=OWNER, **EAGER)
     holder.rollback()
     assert other.wait_event("rebuild.cleared", 60)["index"] == f"{index}_ccnew"
     assert remembered(db)[index][0] == "begun", "it counts as failed, and is not tried again at once"
