@@ -201,6 +201,7 @@ LISTS = {  # each setting that is a list, and items for it
     "handlers": ("a", "b.c"),
     "dashboard_allowed_hosts": ("a.example", "b.example"),
     "consume": ("a=k", "b=l"),
+    "direct_hosts": ("a.example", "b.example:6432"),
 }
 
 
