@@ -24,6 +24,7 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "database_url": (None, None),  # the test's own, at both ends
     "listen_database_url": (None, None),
     "schema_": (None, None),
+    "direct_hosts": (None, "127.0.0.1,db.example:6432"),
     "handlers": ("tests.support.handlers", "tests.support.handlers,tests.support.observe_handlers"),
     "queues": ("*", "default*1000,*"),
     "outbox_url": ("nats://127.0.0.1:1", "nats://127.0.0.1:1"),  # away: jobs do not wait for a broker
