@@ -65,7 +65,11 @@ class Loan:
         twin: Any = _twins[theirs].execution_options(**options)
         twin.dispatch, twin._has_events = bind.engine.dispatch, True
         twin.hide_parameters, twin.echo = bind.engine.hide_parameters, bind.engine.echo
-        return self._connect(twin)
+        connection = self._connect(twin)
+        # Listeners of `begin` may have changed the settings, and a rollback to a savepoint must not undo that.
+        now = "select current_setting(%s)"
+        self._settings = {name: self.own.exec_driver_sql(now, (name,)).scalar_one() for name in self._settings}
+        return connection
 
     def _connect(self, engine: Engine) -> Connection:
         _lent.set(self._driver)

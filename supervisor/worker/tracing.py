@@ -23,6 +23,7 @@ Elsewhere: the spans of enqueueing, and the names of attributes (client/tracing.
 
 from __future__ import annotations
 
+import atexit
 import importlib
 import json
 import os
@@ -132,7 +133,7 @@ def _by_environment(worker: str) -> TracerProvider:
     own = {"service.instance.id": worker}
     if str(Resource.create().attributes["service.name"]).startswith("unknown_service"):
         own["service.name"] = tracing.SCOPE
-    provider = TracerProvider(resource=Resource.create(own), shutdown_on_exit=False)  # `stop` has a time limit
+    provider = TracerProvider(resource=Resource.create(own))
     for exporter in _exporters():
         provider.add_span_processor(BatchSpanProcessor(exporter))
     api.set_tracer_provider(provider)
@@ -225,6 +226,9 @@ class _Traces(Traces):
 
     def stop(self, patience_s: float) -> None:
         # An exporter that hangs would also hang in its shutdown. So both run in a thread that this process can abandon.
+        if shutdown := getattr(self._provider, "shutdown", None):
+            atexit.unregister(shutdown)
+
         def export() -> None:
             for end in (lambda: self._provider.force_flush(int(patience_s * 1000)), self._provider.shutdown):
                 try:

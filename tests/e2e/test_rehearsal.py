@@ -88,6 +88,7 @@ def test_the_command_says_it_in_groups_and_a_canary_stops(
     for n in (1, 2, 3, 7, 14):
         dead(db, "r.sync", f'{{"n": {n}}}')
     dead(db, "r.connects")
+    db.grant_roles(db.schema)
     before = checksums(db)
     shown = cli("jobs", "retry", "--status", "dead", "--rehearse", "50", "--json", **env)
     assert shown.code == exit_codes.FAILED
