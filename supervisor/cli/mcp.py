@@ -5,6 +5,7 @@
                                    '-- a change: first a dry run, which returns a code; then, with the code, the change
 
 Always true: a reader's server has no tool that changes anything. No change is made without a dry run of the same call.
+It reaches no job and no event that this dry run has not counted.
 
 Elsewhere: the tools and their arguments (mcp_tools.py); the size of answers (mcp_answers.py).
 """
@@ -12,15 +13,18 @@ Elsewhere: the tools and their arguments (mcp_tools.py); the size of answers (mc
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import os
 import secrets
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import Mapping
 from enum import StrEnum
 from importlib.util import find_spec
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
@@ -78,13 +82,14 @@ def mcp(
 async def _serve(role: ToolAccess, environment: Mapping[str, str]) -> None:
     from mcp.server.stdio import stdio_server
 
-    server = _server(ToolRunner(role, {**os.environ, **environment}), role)
-    async with stdio_server() as (read, write):
-        await server.run(read, write, server.create_initialization_options())
+    with tempfile.TemporaryDirectory(prefix="supervisor-mcp-") as plans:
+        server = _server(ToolRunner(role, {**os.environ, **environment}, Path(plans)), role)
+        async with stdio_server() as (read, write):
+            await server.run(read, write, server.create_initialization_options())
 
 
 def _server(runner: ToolRunner, role: ToolAccess) -> Server[Any]:
-    from mcp import types
+    from mcp import MCPError, types
     from mcp.server.lowlevel import Server
 
     from supervisor import __version__
@@ -103,7 +108,9 @@ def _server(runner: ToolRunner, role: ToolAccess) -> Server[Any]:
         )
 
     async def call_tool(_context: Any, params: types.CallToolRequestParams) -> types.CallToolResult:
-        answer = await runner.call(params.name, params.arguments or {})
+        if params.name not in runner.tools:
+            raise MCPError(types.INVALID_PARAMS, f"there is no tool {params.name[:100]!a} for this role")
+        answer = await runner.call(runner.tools[params.name], params.arguments or {})
         return types.CallToolResult(content=[types.TextContent(text=answer.text)], is_error=answer.failed)
 
     instructions = _INSTRUCTIONS + (_CHANGES if role is ToolAccess.OPERATOR else "")
@@ -143,57 +150,69 @@ class ToolRunner:
     Args:
         role: What the assistant may do.
         environment: The environment of the commands.
+        plans: A directory for the ids that dry runs have shown.
     """
 
-    def __init__(self, role: ToolAccess, environment: Mapping[str, str]) -> None:
+    def __init__(self, role: ToolAccess, environment: Mapping[str, str], plans: Path) -> None:
         from supervisor.cli.app import app
         from supervisor.cli.mcp_tools import CHANGES, READS, tools
 
         offered = READS + CHANGES if role is ToolAccess.OPERATOR else READS
         self.tools = {tool.name: tool for tool in tools(app, offered)}
         self._environment = environment
+        self._plans = plans
         self._program = _program()
         self._room = asyncio.Semaphore(_MOST_AT_ONCE)
         self._rehearsed: dict[str, tuple[list[str], float]] = {}
 
-    async def call(self, name: str, arguments: Mapping[str, Any]) -> ToolAnswer:
+    async def call(self, tool: CommandTool, arguments: Mapping[str, Any]) -> ToolAnswer:
         """Carry out a call, and return its answer."""
         from pydantic import ValidationError
 
         from supervisor.cli.mcp_answers import fitted
 
-        tool = self.tools.get(name)
-        if tool is None:
-            return ToolAnswer(f"there is no tool {name[:100]!r} for this role", failed=True)
-        code = arguments.get("confirm") if tool.changes else None
+        given = arguments.get("confirm") if tool.changes else None
         try:
             words = tool.words({key: one for key, one in arguments.items() if key != "confirm" or not tool.changes})
         except ValidationError as error:
             return ToolAnswer(
                 "; ".join(f"{_place(one['loc'])}: {one['msg']}" for one in error.errors())[:2000], failed=True
             )
-        if code is not None and not self._was_rehearsed(str(code), words):
+        except ValueError as error:
+            return ToolAnswer(str(error), failed=True)
+        if given is not None and not self._was_rehearsed(str(given), words):
             why = "is no code of a dry run of this same call in the last 10 minutes: call again without it"
             return ToolAnswer(f"confirm: {why}", failed=True)
-        extra = ["--dry-run"] if tool.changes and code is None else ["--yes"] if tool.has_yes else []
+        is_dry = tool.changes and given is None
+        code = secrets.token_hex(4) if given is None else str(given)
+        extra = ["--dry-run"] if is_dry else ["--yes"] if tool.has_yes else []
         extra += [f"--by={_assistant()}"] if tool.has_by else []
+        extra += [f"--plan={self._plans / code}"] if tool.has_plan else []
         at = len(tool.command.split())
-        ran = await self._run([*words[:at], *extra, *words[at:]])
+        try:
+            ran = await self._run([*words[:at], *extra, *words[at:]])
+        except OSError as error:
+            why = "the arguments are too long" if error.errno == errno.E2BIG else str(error.strerror)
+            return ToolAnswer(f"the command could not be started: {why}", failed=True)
+        finally:
+            if not is_dry:
+                (self._plans / code).unlink(missing_ok=True)
         if ran.document is None:
             return ToolAnswer("\n".join(ran.messages)[-2000:] or "the command failed and gave no reason", failed=True)
         document: dict[str, Any] = ran.document
-        if tool.changes and code is None:
-            document = {"would_be": document, "changed": False, "confirm": self._remember(words)}
+        if is_dry:
+            self._remember(code, words)
+            document = {"would_be": document, "changed": False, "confirm": code}
         if ran.messages:
             document = {**document, "said": ran.messages}
         return ToolAnswer(fitted(document, _MOST_CHARS))
 
-    def _remember(self, words: list[str]) -> str:
+    def _remember(self, code: str, words: list[str]) -> None:
         now = time.monotonic()
-        self._rehearsed = {code: one for code, one in self._rehearsed.items() if now - one[1] < _CODE_LASTS_S}
-        code = secrets.token_hex(4)
+        for old in [old for old, (_, at) in self._rehearsed.items() if now - at >= _CODE_LASTS_S]:
+            del self._rehearsed[old]
+            (self._plans / old).unlink(missing_ok=True)
         self._rehearsed[code] = (words, now)
-        return code
 
     def _was_rehearsed(self, code: str, words: list[str]) -> bool:
         """Whether a dry run of these *words* returned *code*. Each code is valid once."""
@@ -222,7 +241,9 @@ class ToolRunner:
         messages = [
             line.removeprefix(before) for line in err.decode(errors="replace").splitlines() if before in line[:12]
         ]
-        last = out.decode().strip().rpartition("\n")[2]  # handlers that are rehearsed may print lines before it
+        last = (
+            out.decode(errors="replace").strip().rpartition("\n")[2]
+        )  # handlers that are rehearsed may print lines before it
         return CommandOutput(json.loads(last) if last.startswith("{") else None, messages)
 
 
@@ -252,4 +273,4 @@ def _assistant() -> str:
 
 
 def _place(location: tuple[int | str, ...]) -> str:
-    return ".".join(map(str, location)) or "arguments"
+    return ascii(".".join(map(str, location)))[1:-1] or "arguments"

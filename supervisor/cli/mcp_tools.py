@@ -12,6 +12,7 @@ Elsewhere: the server (mcp.py); the size of answers (mcp_answers.py).
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -32,8 +33,10 @@ CHANGES: Final = (
     "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
     "needs close", "needs open", "outbox replay", "outbox drop",
 )  # fmt: skip
+_MOST_CHARS: Final = 10_000
+_UNFIT: Final = re.compile(r"[\x00\ud800-\udfff]")
 _OURS: Final = frozenset(
-    {"database_url", "schema", "as_json", "yes", "dry_run", "by", "decrypt", "fail_on", "quiet"}
+    {"database_url", "schema", "as_json", "yes", "dry_run", "plan", "by", "decrypt", "fail_on", "quiet"}
 )  # parameters that the server sets, or that have no use in an answer
 
 
@@ -48,6 +51,7 @@ class CommandTool:
         options: The option of each argument; None for a positional one.
         has_yes: Whether it asks for a confirmation that --yes gives.
         has_by: Whether it stores who gave the command.
+        has_plan: Whether its dry run can write down what it has shown, with --plan.
     """
 
     command: str
@@ -56,6 +60,7 @@ class CommandTool:
     options: Mapping[str, str | None]
     has_yes: bool
     has_by: bool
+    has_plan: bool
 
     @property
     def name(self) -> str:
@@ -68,13 +73,14 @@ class CommandTool:
         return self.command in CHANGES
 
     def words(self, arguments: Mapping[str, Any]) -> list[str]:
-        """The words of the command line for a call. Raises ValidationError for arguments that do not fit."""
+        """The words of the command line for a call. Raises ValueError for arguments that do not fit."""
         given = self.arguments.model_validate({name: one for name, one in arguments.items() if one is not None})
         made, positional = self.command.split(), list[str]()
         for name, option in self.options.items():
             if name not in given.model_fields_set:
                 continue
             value = getattr(given, name)
+            _check_words(name, value if isinstance(value, list) else [value])
             if option is None:
                 positional += map(str, value if isinstance(value, list) else [value])
             elif isinstance(value, bool):
@@ -82,6 +88,17 @@ class CommandTool:
             else:
                 made += [f"{option}={one}" for one in (value if isinstance(value, list) else [value])]
         return [*made, "--json", "--", *positional]
+
+
+def _check_words(name: str, values: list[Any]) -> None:
+    """Raise ValueError for values that no command line or no column can hold."""
+    for value in values:
+        if isinstance(value, int) and value.bit_length() > 63:
+            raise ValueError(f"{name}: is too large")
+        if isinstance(value, str) and len(value) > _MOST_CHARS:
+            raise ValueError(f"{name}: is too long, the limit is {_MOST_CHARS} characters")
+        if isinstance(value, str) and (found := _UNFIT.search(value)):
+            raise ValueError(f"{name}: holds the character {found[0]!a}, which PostgreSQL cannot store")
 
 
 def tools(app: typer.Typer, commands: tuple[str, ...]) -> list[CommandTool]:
@@ -126,7 +143,7 @@ def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
         options[name] = None if isinstance(info, ArgumentInfo) else named or "--" + name.replace("_", "-")
     model = create_model(command, __config__=ConfigDict(extra="forbid"), **fields)
     text = " ".join((inspect.getdoc(function) or "").split())
-    return CommandTool(command, text, model, options, "yes" in parameters, "by" in parameters)
+    return CommandTool(command, text, model, options, "yes" in parameters, "by" in parameters, "plan" in parameters)
 
 
 def _plain(kind: Any) -> Any:
