@@ -61,7 +61,8 @@ services:
   db:
     image: postgres:18
     # The queue's tables need frequent vacuums: docs/postgresql.md. The service's role and schema have the same name. So
-    # "$$user" comes second, and your own tables are created in `public`, not in the service's schema.
+    # "$$user" comes second, and your own tables are created in `public`, not in the service's schema. If tables of
+    # yours are in that schema already, `migrate` keeps it first: docs/containers.md.
     command:
       - postgres
       - -cmax_connections=${MAX_CONNECTIONS:-100}

@@ -103,6 +103,7 @@ class Server:
         self.dir = base / version
         self.port = free_port()
         self.log_path = self.dir / "postgres.log"
+        self.arguments: list[str] = []  # for the command line of the next start
         self._account: Account | None
         self._programs, self._account = _programs(version)
         self._postmaster: subprocess.Popen[bytes] | None = None
@@ -145,7 +146,7 @@ class Server:
             with self.log_path.open("ab") as out:
                 before = out.tell()
                 self._postmaster = subprocess.Popen(
-                    [str(self._programs / "postgres"), "-D", str(self.dir / "data")],
+                    [str(self._programs / "postgres"), "-D", str(self.dir / "data"), *self.arguments],
                     stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd="/", env=_clean_env(),
                     start_new_session=True, **_as_user(self._account),
                 )  # fmt: skip

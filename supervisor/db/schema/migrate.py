@@ -26,7 +26,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import roles
+from supervisor.db.schema import own_tables, roles
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.runtime.version import VERSION, older
 
@@ -192,6 +192,7 @@ def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_pre
         )
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
     granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
+    own_tables.keep_in_sight(cur, schema, before)
     return MigrationReport(schema, before, known, tuple(applied), install, kept, granted)
 
 
