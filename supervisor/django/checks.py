@@ -6,6 +6,7 @@
     supervisor.E004   an option of a task backend does not exist or cannot be used
     supervisor.E005   django_tasks is not an installed app
     supervisor.W002   a setting SUPERVISOR_... does not exist
+    supervisor.W003   a cron entry is in UTC by default, and the project has another TIME_ZONE
     supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
@@ -18,10 +19,13 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
+from zoneinfo import ZoneInfo
 
 from django.apps import apps
+from django.conf import settings as project
 from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
@@ -32,6 +36,7 @@ from supervisor.django import settings
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.schema import belongs
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
+from supervisor.model.handler import registry
 
 if TYPE_CHECKING:
     from supervisor.django.backend import Backend
@@ -41,7 +46,7 @@ _LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE REA
 
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
-    found = [*_check_database(), *_check_settings(), *_check_tasks(), *check_address()]
+    found = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
     return [*found, *_check_level(_level_of_settings())]
 
 
@@ -89,6 +94,22 @@ def _check_tasks() -> list[CheckMessage]:
     except SupervisorError as error:
         return [Error(str(error), hint="Change the options of the task.", id="supervisor.E003")]
     return []
+
+
+def _check_zones() -> list[CheckMessage]:
+    zone, year = project.TIME_ZONE, datetime.now(UTC).year
+    if not zone or not any(datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7)):
+        return []
+    return [
+        Warning(
+            f"The cron entry {entry.expression!r} of {kind} is in UTC, and TIME_ZONE is {zone}.",
+            hint='Give it tz=settings.TIME_ZONE, or tz="UTC" if you mean that.',
+            id="supervisor.W003",
+        )
+        for kind, handler in sorted(registry().items())
+        for entry in handler.cron
+        if kind == handler.kind and not entry.names_zone and set(entry.expression.split()[-4:]) != {"*"}
+    ]
 
 
 def check_address() -> list[CheckMessage]:

@@ -76,7 +76,8 @@ class Handler(BoundHandler[P]):
         retry_on: Its waits by exception class; None in it means no further attempt.
         model: The pydantic model of its payload.
         module: Where it was declared.
-        entries: Its cron entries.
+        cron: Its cron entries as they were declared.
+        entries: The same as they are stored.
         returns: How its return value is stored; None if it is not.
         more: The keys and limits that it declares, as they are stored.
         arguments: The arguments that keys can name.
@@ -104,6 +105,7 @@ class Handler(BoundHandler[P]):
     signature: Signature
     arguments: Arguments
     returns: Returns | None
+    cron: tuple[Cron, ...]
     entries: tuple[CronEntry, ...]
     batch: int | None
     needs: Needs
@@ -177,6 +179,7 @@ class Handler(BoundHandler[P]):
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
+        self.cron = tuple(cron)
         self.entries = self._entries(cron, own)
 
     def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:

@@ -19,7 +19,7 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Set
+from collections.abc import Callable, Collection, Set
 from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
@@ -66,7 +66,7 @@ class ClaimLoop:
     """Stores results and claims jobs.
 
     Args:
-        known: The kinds that have a handler here.
+        known: The kinds that have a handler here; more may be found later.
         on_short: Called when a claim took fewer jobs than it could. Its arguments are the seconds until the next job is
             due (None if there is none), whether the claim took any jobs, and whether due jobs wait for a permit of
             their queue.
@@ -83,7 +83,7 @@ class ClaimLoop:
         settings: Settings,
         board: Scoreboard,
         counts: RunMetrics,
-        known: tuple[str, ...],
+        known: Collection[str],
         needs: KnownNeeds,
         on_short: Callable[[float | None, bool, bool], None],
         on_full: Callable[[], None],

@@ -36,6 +36,7 @@ from typing import Protocol
 from supervisor.db.queries.worker import ClaimedJob
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
+from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.runtime.clock import to_ns
@@ -356,7 +357,7 @@ class Executor:
 
     def _start(self, run: Run) -> None:
         job = run.job
-        handler = self._handlers.get(job.kind)
+        handler = self._handlers.get(job.kind) or find(job.kind)
         if handler is None:
             metrics().unknown_kinds.inc()
             raise UnknownKind(job.kind)

@@ -245,7 +245,7 @@ class Worker:
             settings=settings,
             board=self._board,
             counts=counts,
-            known=tuple(self._handlers),
+            known=self._handlers.keys(),
             needs=self._needs,
             on_short=self._claim_was_short,
             on_full=self._claim_was_full,

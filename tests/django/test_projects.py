@@ -108,7 +108,7 @@ for result in (double.using(unique_key="k", priority=3).enqueue(2), book.enqueue
 
 def test_a_task_runs_in_whichever_module_it_is(project: Project, db: Database) -> None:
     declared = f"from {TASKS} import task\n@task\ndef notify():\n    return __name__\n"
-    modules = ["shop.views"]
+    modules = ["shop.management.commands.nightly", "shop.services.mail", "shop.views", "tools"]
     for module in modules:
         project.write(f"{module.replace('.', '/')}.py", declared)
     project.write("shop/reports.py", WITH_OPTIONS)
@@ -186,6 +186,31 @@ def test_no_test_case_leaves_anything_to_the_next(project: Project) -> None:
         'INSTALLED_APPS = ["shop", "supervisor.django"]\nMIDDLEWARE, ROOT_URLCONF = [], None\nTEMPLATES = []\n'
     )
     assert "Ran 10 tests" in project.manage("test", "shop", "--keepdb", "--noinput")
+
+
+CRONS: Final = """
+from supervisor import Cron, handler
+from supervisor.django import task
+
+@task(cron="0 3 * * *")
+def unnamed(): ...
+
+@task(cron="0 3 * * *", tz="UTC")
+def meant(): ...
+
+@handler("several", aliases=["former"], cron=[
+    Cron("*/5 * * * *", name="often"), Cron("CRON_TZ=UTC 0 4 * * *", name="line"), Cron("@daily", name="daily"),
+])
+def several() -> None: ...
+"""
+
+
+@pytest.mark.parametrize(("zone", "kinds"), [("Europe/London", ["several", "shop.tasks.unnamed"]), ("Etc/UTC", [])])
+def test_a_check_warns_of_a_cron_that_is_in_utc_by_default(project: Project, zone: str, kinds: list[str]) -> None:
+    project.write("shop/tasks.py", CRONS)
+    project.settings(f"TIME_ZONE = {zone!r}")
+    warned = [line for line in project.manage("check").splitlines() if "supervisor.W003" in line]
+    assert [line.split(" of ")[1].split()[0] for line in warned] == kinds
 
 
 def test_a_service_on_another_database_is_named(project: Project, db: Database, blank_db: Database) -> None:
