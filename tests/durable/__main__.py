@@ -23,6 +23,7 @@ from tests.support.database import Database
 from tests.support.servers import Servers
 from tests.upgrade.releases import previous
 
+_SAID_EVERY = 1000
 _RANDOM_CUTS = 4
 """How many jobs with random cuts a program gets, beside those with each cut, when it is looked at closely."""
 
@@ -79,6 +80,8 @@ def _drained(asked, programs, drained):
         if asked.only or number % asked.everywhere == 0:
             jobs += drained.everywhere(text, rng)
         figures.add(number, map(judge, jobs))
+        if number in figures.wrong or figures.programs % _SAID_EVERY == 0:
+            print(f"after {figures.programs}: wrong {list(figures.wrong)}", file=sys.stderr, flush=True)
     return figures
 
 

@@ -182,6 +182,8 @@ class Tree:
 
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of the handler, if that is async."""
+    loop_thread: int | None = None
+    """The thread of that loop, while the handler runs. Asking Python 3.11 for the running loop takes a system call."""
     root_key: asyncio.Task[Any] | int | None = None
     """The task or the thread of the handler, once that has begun."""
     conductor: Conductor | None = None

@@ -95,6 +95,10 @@ class Call:
         self.name = name
         self.kind = kind
         self.digest = digest
+        self.waits = kind in WAITS
+        """Whether it has no function to run."""
+        self.is_action = kind != "branch" and name != TIMER
+        """Whether the handler has asked for it. Other calls only have a place in the order of events."""
         self.asked_at = time.monotonic()
         self.count()
 
@@ -108,16 +112,6 @@ class Call:
         """Undo `count`."""
         self.lineage.uses[self.name] -= 1
         self.lineage.calls -= 1
-
-    @property
-    def waits(self) -> bool:
-        """Whether it has no function to run."""
-        return self.kind in WAITS
-
-    @property
-    def is_action(self) -> bool:
-        """Whether the handler has asked for it. Other calls only have a place in the order of events."""
-        return self.kind != "branch" and self.name != TIMER
 
     def ends(self, state: str, value: str | None, ran_s: float, error_text: str | None = None) -> None:
         """Note what has come of it, or of a try of it."""

@@ -22,6 +22,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.errors import InvalidStep
@@ -61,7 +62,6 @@ class Conductor:
     """The calls of one run. Use it on the event loop; only `at_once` and `finish` are for threads too."""
 
     journal: Journal
-    waits: Waits
     loaded = False
     halted: BaseException | None = None
     """Why nothing begins any more. The run ends with it."""
@@ -78,11 +78,7 @@ class Conductor:
         self.run = run
         self.tree = tree
         self.store = store
-        self.pending = Pending()
         self.notes = Notes(run, store)
-        self.patience = Patience(run, tree)
-        self.unwinding = Unwinding(run, tree)
-        self._stuck = Stuck(self)
         self.running: set[Call] = set()
         self.outliving: set[asyncio.Future[Any]] = set()
         """Functions of cancelled steps that go on in their threads."""
@@ -97,13 +93,38 @@ class Conductor:
     def _open(self, steps: Sequence[StoredStep]) -> None:
         assert self.run.handler is not None
         self.journal = Journal(self.tree, steps, code_of(self.run.handler.fn))
-        self.waits = Waits(self.run, self.store, self.journal, self.notes)
         self.loaded = True
         assert self.run.calls is not None
         self.run.calls.replayed = bool(steps)
         early, self.tree.early = self.tree.early, ()
         for one in () if steps else early:
             self._place(one if isinstance(one, Timer) else BranchEnd(one))
+
+    # ---- parts that a handler without branches, waits and failures never needs
+
+    @cached_property
+    def pending(self) -> Pending:
+        """The calls that have neither begun nor got their outcome."""
+        return Pending()
+
+    @cached_property
+    def waits(self) -> Waits:
+        """The open waits. Use it only when the journal is `loaded`."""
+        return Waits(self.run, self.store, self.journal, self.notes)
+
+    @cached_property
+    def patience(self) -> Patience:
+        """Waits for branches."""
+        return Patience(self.run, self.tree)
+
+    @cached_property
+    def unwinding(self) -> Unwinding:
+        """Ends branches."""
+        return Unwinding(self.run, self.tree)
+
+    @cached_property
+    def _stuck(self) -> Stuck:
+        return Stuck(self)
 
     # ---- what branches call
 

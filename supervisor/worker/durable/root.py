@@ -57,6 +57,7 @@ class Root:
         """Await the *coroutine* of a handler in the current task."""
         tree, root = self._tree, self._tree.root
         loop = tree.loop = asyncio.get_running_loop()
+        tree.loop_thread = threading.get_ident()
         watch(loop)
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
@@ -79,7 +80,7 @@ class Root:
             assert ends is not None
             raise ends
         finally:
-            tree.over, root.coroutine, root.task = True, None, None
+            tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
             del running[task]
             if tree.earlier is not None:
                 await tree.earlier.close()

@@ -316,7 +316,8 @@ class WorkerSteps:
 
     def _branch(self) -> Branch:
         """The branch that the caller is in."""
-        key, tree = here(), self._tree
+        tree = self._tree
+        key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
         branch = running.get(key) or running.get(threading.get_ident())
         if branch is not None and branch.tree is tree:
             return branch
@@ -345,6 +346,8 @@ class WorkerSteps:
 
     def _on_loop(self) -> bool:
         """Whether the caller runs on the event loop of the conductor, which it must not block."""
+        if threading.get_ident() == self._tree.loop_thread:
+            return True
         loop = asyncio._get_running_loop()
         return loop is not None and (loop is self._tree.loop or loop is self.offers.steps.loop or self._awaits_early())
 
