@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from supervisor import Job
+from supervisor import Cancel, Job
 from supervisor.testing import job_services
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
@@ -255,3 +255,80 @@ def test_a_transaction_that_is_cancelled_twice_in_a_statement_leaves_the_connect
         await job.step("tell", stage.do, "not booked")
 
     assert stage.play(order).done() == ["not booked"]
+
+
+@pytest.mark.parametrize("how", ["for", "queue", "parameter"])
+def test_transactions_of_a_pool_follow_their_items_though_they_share_a_name(stage, how):
+    async def bill(job: Job):
+        waiting, names, booked = asyncio.Queue(), ["ann", "bob"], {}
+        for name in names:
+            waiting.put_nowait({"name": name})
+        items = iter(names)
+
+        async def book(get_name):
+            step = job.step_transaction("book")
+            async with step as conn:
+                await conn.execute("select")
+                step.value = stage.do("book", get_name())
+            booked[get_name()] = step.value
+            await job.sleep("rest", DAY)
+
+        async def by_name(name):
+            await book(lambda: name)
+
+        async def worker(seconds):
+            await asyncio.sleep(seconds)
+            while how == "queue" and not waiting.empty():
+                item = await waiting.get()
+                await book(lambda: item["name"])  # noqa: B023
+            while how == "parameter" and names:
+                await by_name(names.pop(0))
+            for name in items if how == "for" else ():
+                await book(lambda: name)  # noqa: B023
+
+        await asyncio.gather(worker(turned(job, 0.0, 0.05)), worker(turned(job, 0.05, 0.0)))
+        return booked
+
+    assert stage.play(bill).result == {"ann": "book ann", "bob": "book bob"}
+    assert stage.effects == ["book ann", "book bob"]
+
+
+def test_transactions_in_a_loop_over_another_order_stop_the_job_before_any_effect(stage):
+    async def bill(job: Job):
+        for who in turned(job, ["ann", "bob"], ["bob", "ann"]):
+            async with job.step_transaction("book") as conn:
+                await conn.execute("select")
+                stage.do("book", who)
+            await job.sleep("rest", DAY)
+
+    assert "another order" in stage.play(bill).error("step")
+    assert stage.effects == ["book ann"]
+
+
+def test_a_task_that_is_no_part_of_the_job_ends_although_the_job_leaves_just_then(stage):
+    async def order(job: Job):
+        async def charge():
+            tasks[0].get_loop().call_soon(told.set)
+            raise Cancel("declined")
+
+        told = asyncio.Event()
+        tasks.append(asyncio.create_task(told.wait()))
+        await job.step("charge", charge)
+
+    tasks = []
+    stage.play(order).error("cancel")
+    assert tasks[0].result() is True
+
+
+def test_a_run_that_must_stop_while_the_start_of_its_step_is_stored_ends(stage, monkeypatch):
+    store = job_services.OnConnection.store
+
+    async def slowly(of, run, notes):
+        await store(of, run, notes)
+        run.deadline = 0.0 if run.job.token == 1 else run.deadline
+
+    def order(job: Job):
+        job.step("charge", stage.do, "charge", find=lambda _: None, find_after=0)
+
+    monkeypatch.setattr(job_services.OnConnection, "store", slowly)
+    assert stage.play(order).done() == ["charge"]

@@ -189,6 +189,7 @@ class Timer(Call):
         elif tree.conductor is None or tree.over or tree.conductor.run.finished:
             tree.timers.pop(self, None)
             tree.happened_early(self)
+            self.delivered = True
             self._fire()
         else:
             tree.conductor.poke()

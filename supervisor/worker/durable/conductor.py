@@ -211,12 +211,13 @@ class Conductor:
     @property
     def orders(self) -> bool:
         """Whether the order of events still matters."""
-        return self.halted is None and not self.tree.over and not self.run.finished
+        return (self.halted is None or not self.unwinding.begun) and not self.tree.over and not self.run.finished
 
     @property
     def orders_locks(self) -> bool:
         """Whether a branch has to wait for its turn in front of a lock."""
-        return self.orders and (not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks))
+        catches_up = not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks)
+        return catches_up and self.halted is None and self.orders
 
     async def in_turn(self, call: BranchEnd | AtLock) -> None:
         """Return when it is the turn of a branch to end, or to pass a lock."""
@@ -340,13 +341,13 @@ class Conductor:
             self._open(await self.store.load(self.run))
             return True
         self._look_up()
+        if pending.at_locks and (passes := pending.at_locks.take_due(self.journal)) is not None:
+            return await self.hand(passes)
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
             if self.patience.is_too_soon(call):
                 return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
-            return await self.hand(call)
-        if pending.at_locks and (call := pending.at_locks.take_due(self.journal)) is not None:
             return await self.hand(call)
         return await (self.go_on() if self.journal.wanted is None else self._stuck.act())
 
@@ -358,6 +359,7 @@ class Conductor:
                 self.halt(InvalidStep(self.run.job.kind, call.name, "job.transaction() has ended the job before it"))
             else:
                 self.deliver(call)
+        self.unwinding.let_pass(self.tree.others)
         if self.closing:
             self.halt(Closed())
         return self.halted is not None
@@ -432,7 +434,9 @@ class Conductor:
         if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
             await self.notes.flush()
         for call in starting:
-            if call.future is not None and not call.future.done() and self.halted is None and not self.must_stop():
+            if self.halted is not None or self.must_stop():
+                self.pending.ready.append(call)  # so the run goes on to be halted, and that ends its branch
+            elif call.future is not None and not call.future.done():
                 self.running.add(call)
                 call.future.set_result(call)
         return bool(ended or starting)

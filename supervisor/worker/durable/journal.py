@@ -136,6 +136,9 @@ class Journal:
         if not tell_apart(call.digest, entry.origin.digest):
             return False
         states, blank = BranchStates(self._tree), is_blank(call.digest)
+        siblings = call.lineage.name.rpartition("/")[0] == entry.origin.branch.rpartition("/")[0]
+        if blank and not siblings and call.digest != entry.origin.digest:
+            return False
         if not (blank or is_partial(call.digest)) or not states.queued(entry.origin.branch, for_items=False):
             return True
         # The branch that has stored the step is still to come, and the arguments may not say that this is its item.
@@ -188,6 +191,8 @@ class Journal:
         return self._tree.alone or not BranchStates(self._tree).others_have_literal(call.branch, call.name)
 
     def _displace(self, call: Call, entry: Entry) -> bool:
+        if call.waits and is_blank(call.digest):  # in any order, they have no effect
+            return self._take(call, entry)
         if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
             raise Unsure(
                 entry.step,

@@ -46,6 +46,7 @@ class Origin(NamedTuple):
         turn: Which use of the step's name this was in its branch, from 1.
         digest: Three parts, with dots between them: of the arguments; of the immutable values that the function has
             bound, such as the variables of a lambda; of the other ones. The later a part, the sooner it may differ.
+            A call that cannot have arguments has NO_DIGEST as the first part, and its item (items.py) as the second.
         code: A digest of the handler's code at that time.
         branch: The name of the branch. That of the handler itself is empty.
     """
@@ -97,7 +98,7 @@ def likeness(one: str, other: str) -> int:
 
 def is_blank(digest: str) -> bool:
     """Whether *digest* is that of a call without any arguments."""
-    return not digest.strip("." + NO_DIGEST)
+    return digest.startswith(NO_DIGEST) or not digest.strip(".")
 
 
 def is_partial(digest: str) -> bool:

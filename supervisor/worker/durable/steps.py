@@ -39,6 +39,7 @@ from supervisor.worker.durable.call import BRANCH_END, TIMER, Call, Procedure, l
 from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
 from supervisor.worker.durable.function import Invocation, StepFunction
+from supervisor.worker.durable.items import digest_of_item
 from supervisor.worker.durable.origin import Origin, digest_of
 from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.transaction import WorkerStepTransaction
@@ -298,6 +299,8 @@ class WorkerSteps:
             series.adopt(call, caller)
         if args or function is not None:
             call.digest, call.key = digest_of(self.run.job.id, args, function, key), key
+        elif series is None and kind != "jobs":
+            call.digest = digest_of_item(self.run.job.id, self._tree.package)
         return call
 
     def _check_place(self, name: str) -> None:

@@ -12,6 +12,7 @@ Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
 from __future__ import annotations
 
 import ctypes
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.errors import InvalidStep
@@ -55,6 +56,7 @@ class Unwinding:
         stopped = self._run.stop_reason is not None
         # When a run is stopped, its task is cancelled already. A second time would cut its cleaning up short.
         spared = {one for one in chosen if first and stopped and one.task and one.task.cancelling() and not one.call}
+        self.let_pass(one for one in chosen if not one.belongs)
         self.free_threads()  # first, so that none of them sees the end of another one
         for branch in dict.fromkeys(chosen):
             if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):
@@ -67,6 +69,13 @@ class Unwinding:
                 future.set_exception(_raised(why, alone=alone, first=first or tree.over))
             elif branch.task is not None:
                 self.root_cancels += branch.task.cancel() and branch is tree.root
+
+    def let_pass(self, branches: Iterable[Branch]) -> None:
+        """Let those of *branches* go on that wait for their turn to end, or to pass a lock."""
+        for branch in list(branches):
+            call = branch.call
+            if call is not None and call.kind == "branch" and call.future is not None and not call.future.done():
+                call.future.set_result(call)
 
     @property
     def has_threads(self) -> bool:
