@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from psycopg_pool import PoolTimeout
 
 from supervisor import Cancel, Job
 from supervisor.testing import job_services
@@ -332,3 +333,33 @@ def test_a_run_that_must_stop_while_the_start_of_its_step_is_stored_ends(stage, 
 
     monkeypatch.setattr(job_services.OnConnection, "store", slowly)
     assert stage.play(order).done() == ["charge"]
+
+
+def test_one_retry_tries_the_steps_of_all_threads_whose_errors_nobody_has_read(stage):
+    calls = [stage.failing(1) for _ in range(3)]
+
+    def order(job: Job):
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(lambda index: job.step("send", calls[index], index), range(3)))
+
+    assert stage.play(order).events == ["failed", "done"]
+
+
+def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error_to_act_on(stage, monkeypatch):
+    errors, connection = [PoolTimeout("all are in use")], job_services.OnConnection.connection
+
+    def scarce(of):
+        if errors:
+            raise errors.pop()
+        return connection(of)
+
+    async def order(job: Job):
+        try:
+            async with job.step_transaction("book") as conn:
+                await conn.execute("select")
+                stage.do("book")
+        except Exception:
+            await job.step("refund", stage.do, "refund")
+
+    monkeypatch.setattr(job_services.OnConnection, "connection", scarce)
+    assert (stage.play(order).done(), stage.events) == (["book"], ["failed", "done"])

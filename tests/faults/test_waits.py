@@ -89,3 +89,18 @@ async def test_a_pool_is_back_as_soon_as_the_database_is(kind: str, db: Database
     assert got == [(1,)]
     await taking
     await pools.close()
+
+
+async def test_handlers_that_ask_while_the_pool_opens_get_connections_even_if_the_first_is_cancelled(db):
+    pools = HandlerPools(db.conninfo, name="t", size=2, timeout_s=60, connect_timeout_s=5)
+
+    async def ask():
+        async with pools.connection() as conn:
+            return await (await conn.execute("select 1")).fetchone()
+
+    first, *others = [asyncio.create_task(ask()) for _ in range(3)]
+    asyncio.get_running_loop().call_soon(first.cancel)
+    try:
+        assert await asyncio.gather(*others) == [(1,), (1,)]
+    finally:
+        await pools.close()

@@ -87,6 +87,8 @@ class HandlerPools:
     psycopg_pool.PoolTimeout is raised.
     """
 
+    _opened: asyncio.Task[None]
+
     def __init__(self, conninfo: str, *, name: str, size: int, timeout_s: float, connect_timeout_s: float) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
         self._timeout_s = timeout_s
@@ -115,7 +117,7 @@ class HandlerPools:
                 **self._options,
             )
             # The pool's tasks outlive this job, and must not have its context variables.
-            await asyncio.get_running_loop().create_task(self._async.open(), context=contextvars.Context())
+            self._opened = asyncio.Task(self._async.open(), context=contextvars.Context())
         pool = self._async
         # A cancellation must never reach the pool. If it came while the pool hands out a connection or takes one back,
         # the connection would be lost for good, or (Python 3.11) the cancellation itself.
@@ -134,6 +136,7 @@ class HandlerPools:
     async def _take(self, pool: AsyncConnectionPool) -> AsyncConnection:
         """Return the first connection that works. After an outage all older connections are broken."""
         until = time.monotonic() + self._timeout_s
+        await self._opened
         while True:
             conn = await pool.getconn(_left(until))
             try:

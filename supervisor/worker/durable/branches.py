@@ -128,7 +128,7 @@ class Branch:
     durable = False
     """Whether it, or a branch that it has started, has asked for a step or a wait."""
     error: BaseException | None = None
-    """What its task has raised."""
+    """What its function has raised."""
     joins: frozenset[object] = frozenset()
     """The callbacks by which others have got that error. Tasks of one gather or task group share theirs."""
     background = False

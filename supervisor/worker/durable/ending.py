@@ -186,9 +186,15 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
             one is call.error for one in with_causes(branch.error, _context_or_cause, members=True)
         ):
             return True
-        if not branch.joins or branch.joins & joins:
+        if _is_unread(branch.error) if branch.task is None else not branch.joins or branch.joins & joins:
             return False
     return True
+
+
+def _is_unread(error: BaseException) -> bool:
+    """Whether the *error* of a thread has not been raised again by `result()`."""
+    top = error.__traceback__
+    return top is None or top.tb_frame.f_globals.get("__name__") in ("concurrent.futures.thread", "threading")
 
 
 def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:

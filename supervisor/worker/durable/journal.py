@@ -75,7 +75,7 @@ class Journal:
         self._first = 0  # no entry before this one is waited for
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self.out_of_turn = False
-        """Whether branches have passed a lock in another order than in earlier runs."""
+        """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
         self._due: list[tuple[int, int, Call]] = []
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
         self._displacing: set[tuple[str, str]] = set()

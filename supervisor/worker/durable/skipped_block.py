@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import ast
 import linecache
+import threading
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from types import CodeType, FrameType
@@ -31,6 +32,9 @@ JUMP: Final = "return"
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _ENTERS: Final = ("__enter__", "__aenter__")
+
+_parsing: Final = threading.Lock()
+"""Python 3.11 raises SystemError if two threads parse at once."""
 
 
 class _Source(NamedTuple):
@@ -90,7 +94,8 @@ def _wraps(frame: FrameType) -> bool:
 @lru_cache(256)
 def _source(code: CodeType, line: int) -> _Source:
     try:
-        module = ast.parse("".join(linecache.getlines(code.co_filename)))
+        with _parsing:
+            module = ast.parse("".join(linecache.getlines(code.co_filename)))
     except (SyntaxError, ValueError):
         return _Source()
     around = [

@@ -63,10 +63,11 @@ class Stuck:
             return True
         if (call := journal.next_end()) is not None:
             return await of.hand(call)
-        queued = BranchStates(of.tree).queued(wanted.origin.branch)
+        states = BranchStates(of.tree)
+        queued, holder = states.queued(wanted.origin.branch), states.leading_to(wanted.origin.branch)
+        journal.out_of_turn = journal.out_of_turn or (holder is not None and states.at_plain_lock(holder))
         if not queued and (acted := await self._explain(wanted)) is not None:
             return acted
-        journal.out_of_turn = journal.out_of_turn or queued
         if (call := journal.next_due(any_=True)) is not None:
             return await of.hand(call)
         if journal.match_any(pending.loose):

@@ -64,7 +64,7 @@ class WorkerStepTransaction(HandlerTransaction):
         try:
             return await super().__aenter__()
         except BaseException as error:
-            await self._steps.on_loop(self._call, self._end(error))
+            await self._steps.on_loop(self._call, self._end(error, entered=False))
             raise
 
     async def __aexit__(
@@ -87,7 +87,7 @@ class WorkerStepTransaction(HandlerTransaction):
         try:
             return super().__enter__()
         except BaseException as error:
-            self._steps.in_thread(self._call, self._end(error))
+            self._steps.in_thread(self._call, self._end(error, entered=False))
             raise
 
     def __exit__(
@@ -118,7 +118,10 @@ class WorkerStepTransaction(HandlerTransaction):
         if call.delivered and call.stored.state == "failed":
             raise steps.error_of(call)
         handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
-        self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
+        try:
+            self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
+        except Exception as error:  # in memory, the handler would not get this error
+            yield steps.conductor.stop_at(call, error)
         if call.delivered:
             steps.skipped_block = call.label
             self._read_value()
@@ -147,8 +150,12 @@ class WorkerStepTransaction(HandlerTransaction):
     def _read_value(self) -> None:
         self.value = ANYTHING.decode(self._call.stored.value or "null")
 
-    def _end(self, error: BaseException | None) -> Procedure:
-        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn."""
+    def _end(self, error: BaseException | None, *, entered: bool = True) -> Procedure:
+        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn.
+
+        Args:
+            entered: False if the worker got no connection. That fails the attempt, whatever the handler catches.
+        """
         call, conductor = self._call, self._steps.conductor
         self._span.__exit__(None, error, None)
         inside_step.set(None)
@@ -158,7 +165,7 @@ class WorkerStepTransaction(HandlerTransaction):
             if isinstance(error, asyncio.CancelledError):
                 conductor.halt(Waiting(), Outcome("snoozed", None, 0.0))
             yield conductor.stop_at(call, error)
-        elif isinstance(error, LeaseLost | InvalidStep | InDoubt):
+        elif isinstance(error, LeaseLost | InvalidStep | InDoubt) or (isinstance(error, Exception) and not entered):
             yield conductor.stop_at(call, error)
         elif isinstance(error, Exception | SystemExit):
             call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))

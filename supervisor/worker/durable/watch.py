@@ -295,6 +295,9 @@ def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
     running[key] = branch
     try:
         return work()
+    except Exception as error:
+        branch.error = error
+        raise
     finally:
         try:
             conductor = branch.tree.conductor
