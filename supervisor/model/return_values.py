@@ -26,7 +26,7 @@ from pydantic_core import PydanticSerializationError
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import written_in
-from supervisor.model.payload import JsonText, encode_value
+from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
 MOST_BYTES: Final = 8 * 1024 * 1024
@@ -58,6 +58,13 @@ class Returned:
                 self._adapter = TypeAdapter[Any](annotation)
         except Exception as error:
             raise Unstorable(f"its return type has no JSON form: {_first(error)}") from error
+        self._as_it_is = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
+
+    def as_it_is(self, value: object) -> str | None:
+        """The JSON text of None or a whole number, if that is read back as it is. Many steps return just this."""
+        if type(value) not in self._as_it_is:
+            return None
+        return "null" if not isinstance(value, int) else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
 
     def encode(self, value: object, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
         """Return *value* as JSON text. The options are those of `encode_value`. Raises Unstorable."""

@@ -119,8 +119,9 @@ class StepFunction:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - began
         try:
-            text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True)
-            value = self.form.decode(text)
+            if (text := self.form.as_it_is(value)) is None:
+                text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True)
+                value = self.form.decode(text)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"
             call.ends("begun", None, ran_s, reason)
