@@ -79,6 +79,24 @@ def test_a_retry_never_meets_the_program_of_the_run_that_timed_out(db: Database,
 
 
 @shares_service
+def test_a_step_whose_program_was_ended_runs_again(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [job_id] = enqueue(db, "l.program", {"way": "step"}, timeout=1, max_attempts=2)
+    started(one, job_id, 2)
+    until(db, job_id, "dead")
+    assert notes(db, job_id) == []
+
+
+def test_at_the_deadline_of_a_drain_programs_end_and_their_jobs_are_not_charged(db: Database, service: Start) -> None:
+    one = service(**ONE, drain_timeout_s=0.1)
+    jobs = [*enqueue(db, "l.program", {"way": "deaf"}), *enqueue(db, "l.program_async", {"way": "deaf"})]
+    pids = [started(one, job_id) for job_id in jobs]
+    assert one.stop() == exit_codes.CUT
+    assert [runs(pid) for pid in pids] == [False, False]
+    assert db.rows("select status, attempts, crashes from supervisor.jobs") == [("queued", 0, 0)] * 2
+
+
+@shares_service
 def test_a_run_whose_program_was_ended_commits_nothing(db: Database, service: Start) -> None:
     one = service(**ONE)
     [job_id] = enqueue(db, "l.program", {"way": "transaction"})

@@ -26,10 +26,6 @@ def _line(job: Job, before: str = "") -> str:
     return f"{before} echo $$ >> {os.environ['TMPDIR']}/pids-{job.id}; exec sleep 300"
 
 
-def _become(line: str) -> None:
-    os.execv("/bin/sh", ["sh", "-c", line])
-
-
 def _in_process(job: Job, method: Literal["fork", "spawn"]) -> None:
     child = multiprocessing.get_context(method).Process(target=os.execv, args=("/bin/sh", ["sh", "-c", _line(job)]))
     child.start()
@@ -53,6 +49,8 @@ def program(job: Job, way: str) -> None:
             os.waitpid(os.posix_spawn("/bin/sh", ["sh", "-c", _line(job)], os.environ), 0)
         case "fork" | "spawn":
             _in_process(job, way)
+        case "step":
+            job.step("convert", system, _line(job))
         case "transaction":
             _in_process(job, "fork")
             with job.transaction() as conn:

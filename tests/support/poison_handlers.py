@@ -26,7 +26,10 @@ _kept: list[Any] = []
 
 
 def _fork_child(seconds: float) -> int:
-    """Fork as a library in C may do, unseen by Python. The child loses its mark, so the service does not end it."""
+    """Fork as a library in C may do, unseen by Python. The child loses its mark, so the service does not end it.
+
+    The test must kill it: it may wait for ever for a thread that wanted the GIL at the fork.
+    """
     libc = ctypes.PyDLL(None)
     pid: int = libc.fork()
     if pid == 0:
@@ -65,7 +68,9 @@ def background(job: Job, seconds: float) -> None:
 def zombies(job: Job, count: int) -> None:
     """Start children and never wait for them."""
     for _ in range(count):
-        _fork_child(0)
+        with warnings.catch_warnings(action="ignore"):
+            if os.fork() == 0:
+                os._exit(0)
     _kept.append(subprocess.Popen(["/bin/true"]))
     record(job, "done")
 
