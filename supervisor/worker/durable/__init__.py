@@ -16,7 +16,7 @@ Only then does anything new begin.
     rest.py, patience.py           whether a branch can go on by itself, and for how long that is waited for
     journal.py, numbered.py        which stored step belongs to which call, and whose turn it is
     conductor.py                   what happens next in a run; pending.py, waits.py, notes.py: what it keeps track of
-    stuck.py, unwinding.py         a run that does not come to a stored step, and one that is halted
+    onward.py, stuck.py, unwinding.py   a run that has caught up, one that does not, and one that is halted
     unawaited.py, skipped_block.py, block_exits.py   mistakes in a handler that would otherwise go unnoticed
     store.py                       the database
     children.py, children_store.py   gathered jobs

@@ -11,9 +11,9 @@ Always true:
 * Nothing begins before the run has seen all that earlier runs have seen, and before all that it has seen is stored.
 * Nothing begins in a run that is halted, stopped, or may have lost its lease, whatever its handler catches.
 * A run is halted once. Steps that run go on and are stored. Then its branches are ended.
-* The job leaves its worker only when all branches rest, or when the worker drains.
 
-Elsewhere: matching and order (journal.py); a run that cannot catch up (stuck.py); the end of a run (ending.py).
+Elsewhere: matching and order (journal.py); a run that has caught up (onward.py), or cannot (stuck.py); its end
+(ending.py).
 """
 
 from __future__ import annotations
@@ -27,12 +27,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
-from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
+from supervisor.model.steps import MAX_STEPS, WARN_STEPS
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
 from supervisor.worker.durable.notes import Notes
+from supervisor.worker.durable.onward import Closed, Onward
 from supervisor.worker.durable.origin import code_of
 from supervisor.worker.durable.patience import Patience
 from supervisor.worker.durable.pending import Pending
@@ -49,13 +50,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _IDLE_S: Final = (0.001, 0.05)
-_AT_ONCE: Final = Outcome("snoozed", None, 0.0)
 
 log = get_logger("worker")
-
-
-class Closed(Waiting):
-    """The handler has returned, and its other branches have ended or wait."""
 
 
 class Conductor:
@@ -123,6 +119,11 @@ class Conductor:
         return Unwinding(self.run, self.tree)
 
     @cached_property
+    def onward(self) -> Onward:
+        """Lets steps and waits begin."""
+        return Onward(self)
+
+    @cached_property
     def _stuck(self) -> Stuck:
         return Stuck(self)
 
@@ -157,7 +158,7 @@ class Conductor:
                 return False
             if self.store.draining() or not self.store.holds() or not self.notes.empty:
                 return False
-            self._number(call)
+            self.number(call)
         except (Unsure, InvalidStep) as error:
             self.halt(error)
             return False
@@ -349,7 +350,7 @@ class Conductor:
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
             return await self.hand(call)
-        return await (self.go_on() if self.journal.wanted is None else self._stuck.act())
+        return await (self.onward.act() if self.journal.wanted is None else self._stuck.act())
 
     def _after_the_end(self) -> bool:
         """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
@@ -448,49 +449,7 @@ class Conductor:
         self.journal.see(call)
         self.notes.add(call)
 
-    # ---- a run that has caught up
-
-    async def go_on(self, *, new: bool = True) -> bool:
-        """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
-        pending, waits = self.pending, self.waits
-        pending.ready += [*pending.tentative, *waits.pauses_over()]
-        pending.tentative = []
-        calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
-        runs = any(not call.waits for call in calls)
-        if self.store.draining() and (runs or (waits.paused and not self.running)):
-            return self._leave(_AT_ONCE)
-        starting: list[Call] = []
-        admits = bool(calls) and (not runs or self.store.holds())
-        if admits:
-            pending.ready, pending.loose = [], [] if new else pending.loose
-            starting = [call for call in calls if self._admit(call)]
-        over = await waits.over()
-        ended, pending.ended = pending.ended, []
-        if await self.order([*ended, *over], starting) or admits:
-            return True
-        if self.notes:
-            await self.notes.flush()
-            return True
-        return not (self.running or calls or pending.asked or pending.ended) and await self._rest()
-
-    def _admit(self, call: Call) -> bool:
-        """Let *call* begin. True if its function may run, once the notes are stored."""
-        if call.step is None:
-            self._number(call)
-        elif call.step.again == "answer":
-            raise call.unanswered(self.run.job, "the function ran, but what it returned could not be stored")
-        if call.waits:
-            self.waits.add(call)
-            return False
-        if (seconds := call.take_up(self.journal.read_at)) > 0:
-            self.waits.pause(call, seconds)
-            return False
-        # After a death, another branch might get the turn of this call, and so its key. Not if the call is stored.
-        if call.find_after is not None or call.branch is not self.tree.root or call.has_row:
-            self.notes.add(call)
-        return True
-
-    def _number(self, call: Call) -> None:
+    def number(self, call: Call) -> None:
         """Add *call* to the journal, if there is room."""
         size = self.journal.size
         if size >= WARN_STEPS:
@@ -501,24 +460,3 @@ class Conductor:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         self.journal.begin(call)
-
-    async def _rest(self) -> bool:
-        """No step runs. If no branch can go on either, end the run."""
-        waits, closes = self.waits, self.closing and not self.waits.paused
-        if not (closes or self.pending.dropped or waits.are_long):
-            return False
-        if not self.patience.all_rest(sleeps=not closes, timers=not closes):
-            return self.store.draining() and bool(waits.open) and self._leave(_AT_ONCE)
-        if closes:
-            for call in [*waits.open, *waits.timers]:
-                self.cancel(call)
-            self.halt(Closed())
-        elif self.pending.dropped:
-            self.pending.revive()
-        elif await waits.hand_over():
-            self._leave(waits.outcome(self.patience.back_in_s))
-        return True
-
-    def _leave(self, outcome: Outcome) -> bool:
-        self.halt(Waiting(), outcome)
-        return True

@@ -27,7 +27,8 @@ from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import Call, Timer
-from supervisor.worker.durable.conductor import Closed, Conductor
+from supervisor.worker.durable.conductor import Conductor
+from supervisor.worker.durable.onward import Closed
 from supervisor.worker.durable.origin import FORGOTTEN
 from supervisor.worker.durable.transaction import KEEP_VALUE
 from supervisor.worker.durable.unwinding import Unwinding

@@ -7,7 +7,7 @@ or a thread waits for, so this reads it from the stack.
 Always true: whatever is not known to rest is busy. That mistake keeps a job in its worker for a while. The other one
 would leave a branch behind.
 
-Elsewhere: what follows when all branches rest (conductor.py).
+Elsewhere: what follows when all branches rest (onward.py).
 """
 
 from __future__ import annotations

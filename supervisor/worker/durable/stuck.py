@@ -15,7 +15,7 @@ The causes, in the order in which they are tried:
 
 Always true: no new step begins before the last two lines, except behind a lock.
 
-Elsewhere: a run that has caught up (conductor.py).
+Elsewhere: a run that has caught up (onward.py).
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Stuck:
         if journal.match_any(pending.loose):
             pending.sort_loose(journal)
             return True
-        return await of.go_on()
+        return await of.onward.act()
 
     def _match(self) -> bool:
         pending, journal = self._of.pending, self._of.journal
@@ -105,7 +105,7 @@ class Stuck:
             return True
         older = [*pending.ready, *of.running, *of.waits.paused]
         if any(not call.waits and call.stored.place < wanted.step.place for call in older):
-            return await of.go_on(new=False)
+            return await of.onward.act(new=False)
         if wanted.step.seen == CANCELLED:
             of.journal.pass_over()
             return True

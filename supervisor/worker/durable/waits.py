@@ -5,7 +5,7 @@ and a few times a second for signals and jobs.
 
 Always true: waits that are over are reported in the order in which they ended, however late the job looks.
 
-Elsewhere: when the job leaves its worker (conductor.py); the statements (db/schema/functions/057_steps.sql).
+Elsewhere: when the job leaves its worker (onward.py); the statements (db/schema/functions/057_steps.sql).
 """
 
 from __future__ import annotations
