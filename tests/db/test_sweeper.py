@@ -234,9 +234,11 @@ async def test_lanes_long_out_of_use_are_forgotten_and_found_again(db: Database)
         db.execute("delete from supervisor.job where queue = 'left'")
         assert set((await sweeper.tick()).lanes) == {Lane("used", 0), Lane("left", 0)}
         db.execute("update supervisor.lane set seen_at = now() - interval '2 days'")
+        sweeper._next_discover = 0.0  # after a slow search for lanes, the next one is due much later
         report = await until(sweeper, lambda report: Lane("left", 0) not in report.lanes)
         assert set(report.lanes) == {Lane("used", 0)}
         insert_at(db, "1 s", queue="left")
+        sweeper._next_discover = 0.0
         await until(sweeper, lambda report: Lane("left", 0) in report.lanes)
 
 

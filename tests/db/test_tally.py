@@ -23,9 +23,11 @@ Totals = dict[Figure, float]
 
 
 @asynccontextmanager
-async def tally(conninfo: str, totals: Totals, clock: DbClock | None = None) -> AsyncIterator[Throughput]:
+async def tally(
+    conninfo: str, totals: Totals, clock: DbClock | None = None, patience_s: float = 1
+) -> AsyncIterator[Throughput]:
     """One over a connection of its own that gives up soon."""
-    link = Link(conninfo, name="tally", statement_timeout_s=1, connect_timeout_s=1)
+    link = Link(conninfo, name="tally", statement_timeout_s=patience_s, connect_timeout_s=patience_s)
     try:
         yield Throughput(link, "supervisor", totals=lambda: totals, clock=clock or DbClock())
     finally:
@@ -128,7 +130,7 @@ async def test_what_is_kept_is_bounded_and_its_sum_stays_right(db: Database) -> 
     now = [1_900_000_000.0]
     clock = DbClock(now=lambda: now[0], wall=lambda: now[0])
     totals: Totals = {}
-    async with tally(db.conninfo, totals, clock) as one:
+    async with tally(db.conninfo, totals, clock, patience_s=30) as one:
         for minute in range(24 * 60):
             for queue in range(20):
                 totals[f"q{queue}", "k", "end", "done"] = float(minute + 1)

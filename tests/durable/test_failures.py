@@ -1,7 +1,7 @@
 """Errors of steps: what the handler has caught it sees again, and what has ended an attempt is tried again."""
 
 import asyncio
-import time
+import threading
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 
 import psycopg
@@ -166,12 +166,20 @@ def test_a_time_limit_that_ends_the_attempt_begins_anew(stage):
 
 
 def test_a_cancelled_step_that_ends_in_its_thread_is_not_called_again(stage):
+    began, given_up = threading.Event(), threading.Event()
+
     def slow():
-        time.sleep(0.2)
+        began.set()
+        assert given_up.wait(30)
         return stage.do("slow")
 
     async def order(job: Job):
-        return await asyncio.wait_for(job.step("slow", slow), 0.05 if job.token == 1 else 60)
+        step = asyncio.create_task(job.step("slow", slow))
+        await asyncio.to_thread(began.wait, 30)
+        try:
+            return await asyncio.wait_for(step, 0.001 if job.token == 1 else 60)
+        finally:
+            given_up.set()
 
     assert (stage.start(order).events, stage.effects) == (["failed"], ["slow"]), "the run waits for the thread"
     assert (stage.finish().result, stage.effects) == ("slow", ["slow"])

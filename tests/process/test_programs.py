@@ -79,9 +79,10 @@ def test_a_retry_never_meets_the_program_of_the_run_that_timed_out(db: Database,
 
 
 @shares_service
-def test_a_step_whose_program_was_ended_runs_again(db: Database, service: Start) -> None:
+@pytest.mark.parametrize("way", ["step", "step with a fork"])
+def test_a_step_whose_program_was_ended_runs_again(db: Database, service: Start, way: str) -> None:
     one = service(**ONE)
-    [job_id] = enqueue(db, "l.program", {"way": "step"}, timeout=1, max_attempts=2)
+    [job_id] = enqueue(db, "l.program", {"way": way}, timeout=1, max_attempts=2)
     started(one, job_id, 2)
     until(db, job_id, "dead")
     assert notes(db, job_id) == []

@@ -141,7 +141,8 @@ def test_two_services_never_exceed_a_limit_while_workers_are_killed(db: Database
         workers = sorted(rng.choice(services).workers().values())
         if workers:
             kill(db, rng.choice(workers))
-    db.wait_for("select count(*)::int from supervisor.history", 2 * CHAOS_JOBS, 400 if FULL else 90)
+    wait_until(lambda: gone_on(10**9), 400 if FULL else 90, "all jobs are done")
+    assert db.value("select count(*)::int from supervisor.history") == 2 * CHAOS_JOBS
     assert max(leased) == 3
     assert most_at_once(db) == 3
     assert most_at_once(db, "free") > 3

@@ -51,6 +51,8 @@ def program(job: Job, way: str) -> None:
             _in_process(job, way)
         case "step":
             job.step("convert", system, _line(job))
+        case "step with a fork":
+            job.step("convert", _in_process, job, "fork")
         case "transaction":
             _in_process(job, "fork")
             with job.transaction() as conn:

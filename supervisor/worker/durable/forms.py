@@ -21,8 +21,11 @@ def _cached_form(function: Callable[..., Any]) -> Returned:
 
 def form_of(function: Callable[..., Any]) -> Returned:
     """How the values of *function* are written. Raises Unstorable."""
-    if "return" not in getattr(function, "__annotations__", {"return": None}):
-        return ANYTHING
+    try:
+        if "return" not in getattr(function, "__annotations__", {"return": None}):
+            return ANYTHING
+    except NameError:
+        pass  # Python 3.14 evaluates all annotations here. `Returned` reads only the one that is needed
     try:
         return _cached_form(function)
     except TypeError:  # an object that cannot be hashed

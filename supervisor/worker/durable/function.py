@@ -5,7 +5,7 @@
                                                --raises---> a pause and another try, or its error
 
 Always true: a function that has returned is never called again, even if its value cannot be stored, or its step was
-cancelled while it ran in a thread.
+cancelled while it ran in a thread. But if the worker has ended its programs, neither its value nor its error counts.
 
 Elsewhere: when it may run, and when the handler gets the outcome (conductor.py).
 """
@@ -168,6 +168,7 @@ class Invocation(NamedTuple):
                 return offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
         finally:
             inside_step.reset(outer)
+            self.of.steps.run.check_whole()
 
     async def on_loop(self) -> Any:
         """Call it in the task of its branch. A plain function gets a thread."""
@@ -178,6 +179,7 @@ class Invocation(NamedTuple):
                 return await (function(*self.of.args) if _is_async(function) else self._in_executor())
         finally:
             inside_step.reset(outer)
+            self.of.steps.run.check_whole()
 
     async def _in_executor(self) -> Any:
         work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
@@ -193,7 +195,9 @@ class Invocation(NamedTuple):
         """Call it, unless its step was cancelled while it waited for a thread."""
         if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
             raise Waiting
-        return self.function(*self.of.args)
+        value = self.function(*self.of.args)
+        self.of.steps.run.check_whole()
+        return value
 
     def _outlived(self, work: asyncio.Future[Any]) -> None:
         """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
