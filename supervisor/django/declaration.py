@@ -160,7 +160,7 @@ class Task(Plain[P, R]):
         job = immediate.job_of(self.module_path, self.queue_name)
         context = TaskContext(task_result=args[0].task_result, job=job)
         value = cast("Callable[..., R]", interface.Task.call)(self, context, *args[1:], **kwargs)
-        return cast("R", cast("immediate.Services", job.services).result) if value is None else value
+        return cast("R", cast("immediate.ImmediateServices", job.services).result) if value is None else value
 
 
 @contextmanager

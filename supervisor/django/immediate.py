@@ -13,10 +13,10 @@ from supervisor.model.job import Job, Lend
 
 def job_of(kind: str, queue: str) -> Job:
     """The job of a task with this path."""
-    return Job(id=0, kind=kind, queue=queue, max_attempts=1, services=Services(kind))
+    return Job(id=0, kind=kind, queue=queue, max_attempts=1, services=ImmediateServices(kind))
 
 
-class Services:
+class ImmediateServices:
     """What such a job offers.
 
     Attributes:

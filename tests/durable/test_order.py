@@ -363,3 +363,28 @@ def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error
 
     monkeypatch.setattr(job_services.OnConnection, "connection", scarce)
     assert (stage.play(order).done(), stage.events) == (["book"], ["failed", "done"])
+
+
+def test_a_pool_that_ended_first_ends_first_again_although_another_worker_gets_the_last_item(stage):
+    async def order(job: Job):
+        items = iter(range(3))
+
+        async def worker(seconds):
+            for _item in items:
+                await job.sleep("pack", DAY)
+                await asyncio.sleep(seconds)
+
+        async def pool():
+            late = job.token > 3
+            await asyncio.gather(worker(0.05 * late), worker(0.05 * (not late)))
+            return "packed"
+
+        async def pay():
+            await job.sleep("pay", 5 * DAY)
+            return "paid"
+
+        ends = [await one for one in asyncio.as_completed([asyncio.create_task(pool()), asyncio.create_task(pay())])]
+        await job.sleep("rest", DAY)
+        return ends
+
+    assert stage.play(order).result == ["packed", "paid"]

@@ -300,14 +300,14 @@ class Journal:
             heapq.heappop(self._due)
         return None
 
-    def next_end(self) -> Call | None:
-        """The first end of a branch that waits for its turn.
+    def due_ends(self) -> list[Call]:
+        """The ends of branches that wait for their turn, the earliest first.
 
-        If the workers of a pool got other items in the run that has stored it, its place may be after steps that follow
-        from it.
+        If the workers of a pool got other items in the run that has stored one, its place may be after steps that
+        follow from it.
         """
         ends = (one for one in self._due if one[2].kind == "branch" and one[2].cancelled_at is None)
-        return next((call for _, _, call in sorted(ends) if not call.delivered), None)
+        return [call for _, _, call in sorted(ends) if not call.delivered]
 
     @property
     def has_due(self) -> bool:

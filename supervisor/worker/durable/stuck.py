@@ -5,8 +5,8 @@ The causes, in the order in which they are tried:
     a branch waits in front of a lock (locks.py)                     it passes
     workers of a pool have taken each other's waits                  they get their outcomes
     a call has that step's arguments, but another turn or branch    it takes the step
-    the step only ordered events                                     it is passed over
     a branch that is about to end may lead there                     it ends
+    the step only ordered events                                     it is passed over
     the step's branch waits for its turn at a lock or a pool         others go first
     the handler had acted on an error that is about to be retried    it gets the error again
     an older step has to run first                                   that one runs, and no new one
@@ -23,8 +23,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable.branches import STRANGER
-from supervisor.worker.durable.call import CANCELLED, Unsure
+from supervisor.worker.durable.branches import STRANGER, lineages_of
+from supervisor.worker.durable.call import CANCELLED, Call, Unsure
 from supervisor.worker.durable.rest import BranchStates
 
 if TYPE_CHECKING:
@@ -56,13 +56,11 @@ class Stuck:
             return True
         if STRANGER in wanted.origin.branch and not of.patience.is_out:
             return False  # such a branch is only known once it asks
+        if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
+            return True
         if not wanted.had_effect:
             journal.pass_over()
             return True
-        if await self._release(actions=False):
-            return True
-        if (call := journal.next_end()) is not None:
-            return await of.hand(call)
         states = BranchStates(of.tree)
         queued, holder = states.queued(wanted.origin.branch), states.leading_to(wanted.origin.branch)
         journal.out_of_turn = journal.out_of_turn or (holder is not None and states.at_plain_lock(holder))
@@ -85,12 +83,18 @@ class Stuck:
                 break
         return matched
 
-    async def _release(self, *, actions: bool) -> bool:
-        """Let the ends of branches that no earlier run has seen go ahead; with *actions* all such outcomes."""
-        pending = self._of.pending
-        chosen = [call for call in pending.ended if actions or not call.is_action]
-        pending.ended = [call for call in pending.ended if not actions and call.is_action]
-        return await self._of.order(chosen)
+    async def _end_branches(self, under: str) -> bool:
+        """Let branches end whose end has no place yet, or a later one: those *under* the branch of this name."""
+        of = self._of
+
+        def leads_there(call: Call) -> bool:
+            return not call.is_action and under in lineages_of(call.branch.lineage.name)
+
+        if chosen := list(filter(leads_there, of.pending.ended)):
+            of.pending.ended = [call for call in of.pending.ended if not leads_there(call)]
+            return await of.order(chosen)
+        call = next(filter(leads_there, of.journal.due_ends()), None)
+        return call is not None and await of.hand(call)
 
     async def _explain(self, wanted: Entry) -> bool | None:
         """Try what may lead the handler to *wanted*. None if the run may go on without it. Raises Unsure."""
@@ -101,7 +105,8 @@ class Stuck:
             failed.handled, failed.step = True, failed.stored._replace(again=None)
             of.notes.add(failed)
             return await of.hand(failed)
-        if await self._release(actions=True):
+        ended, pending.ended = pending.ended, []
+        if await of.order(ended):
             return True
         older = [*pending.ready, *of.running, *of.waits.paused]
         if any(not call.waits and call.stored.place < wanted.step.place for call in older):
