@@ -20,5 +20,5 @@ Only then does anything new begin.
     unawaited.py, skipped_block.py, block_exits.py   mistakes in a handler that would otherwise go unnoticed
     store.py                       the database
     children.py, children_store.py   gathered jobs
-    forms.py, stored_errors.py     values and errors as JSON
+    forms.py, losses.py, stored_errors.py   values and errors as JSON
 """

@@ -17,6 +17,7 @@ import asyncio
 import os
 import sysconfig
 import threading
+import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Executor, Future
 from functools import lru_cache
@@ -36,6 +37,7 @@ STRANGER: Final = "/?"
 
 _LONGEST_NAME: Final = 120
 _MOST_EARLY: Final = 1000
+_MOST_WITHOUT_STEPS: Final = 1000
 _LIBRARIES: Final = (
     *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
     str(Path(__file__).parents[2]) + os.sep,
@@ -139,6 +141,8 @@ class Branch:
     """Whether a library has started it, and it makes calls of a series (series.py)."""
     is_stranger = False
     """Whether it is only known while it is in a call."""
+    ordinal = 1
+    """Which start of its function it is for its parent."""
     ended = False
     began_at = ended_at = 0
     """By the count of `Tree.moves`."""
@@ -158,6 +162,16 @@ class Branch:
     def is_awaited(self) -> bool:
         """Whether something waits for its end, apart from the callback of watch.py."""
         return self.pool is not None or len(getattr(self.task, "_callbacks", None) or ()) > 1
+
+    @property
+    def fingerprint(self) -> int:
+        """A hash for its task or future that is the same in all runs. So a set of them has the same order."""
+        return zlib.crc32(f"{self.tree.job_id}{self.lineage.name}".encode())
+
+    @property
+    def has_ordered_end(self) -> bool:
+        """Whether the journal says when it ends. Of the many tasks of a crawl that have no steps, only the first do."""
+        return self.own and not self.serves and (self.durable or self.ordinal <= _MOST_WITHOUT_STEPS)
 
     @property
     def belongs(self) -> bool:
@@ -200,7 +214,8 @@ class Tree:
     over = False
     """Whether the handler has ended."""
 
-    def __init__(self, package: str) -> None:
+    def __init__(self, package: str, job_id: int) -> None:
+        self.job_id = job_id
         self.package = package
         self.root = Branch(self, None, Lineage(""), own=True)
         self.others: dict[Branch, None] = {}
@@ -224,10 +239,12 @@ class Tree:
         """
         label = "/" + str(getattr(function, "__name__", "")).replace(" ", "") if function is not STRANGER else STRANGER
         label += mark
-        name = f"{parent.lineage.name}{label}#{parent.lineage.use(' ' + label)}"
+        ordinal = parent.lineage.use(" " + label)
+        name = f"{parent.lineage.name}{label}#{ordinal}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
         branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
+        branch.ordinal = ordinal
         inner = "<" in str(getattr(function, "__qualname__", ""))
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         self.others[branch] = None

@@ -31,6 +31,7 @@ from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure, Unsure
+from supervisor.worker.durable.losses import first_loss
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
@@ -121,7 +122,9 @@ class StepFunction:
         try:
             if (text := self.form.as_it_is(value)) is None:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True)
-                value = self.form.decode(text)
+                given, value = value, self.form.decode(text)
+                if not call.in_series and (loss := first_loss(given, value)) is not None:
+                    raise Unstorable(loss)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"
             call.ends("begun", None, ran_s, reason)

@@ -25,7 +25,15 @@ from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.worker.durable.branches import Tree, lineages_of, upwards
 from supervisor.worker.durable.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.worker.durable.numbered import NumberedSteps
-from supervisor.worker.durable.origin import FORGOTTEN, Origin, is_blank, is_partial, likeness, tell_apart
+from supervisor.worker.durable.origin import (
+    FORGOTTEN,
+    Origin,
+    are_other_places,
+    is_blank,
+    is_partial,
+    likeness,
+    tell_apart,
+)
 from supervisor.worker.durable.rest import BranchStates
 
 
@@ -193,6 +201,12 @@ class Journal:
     def _displace(self, call: Call, entry: Entry) -> bool:
         if call.waits and is_blank(call.digest):  # in any order, they have no effect
             return self._take(call, entry)
+        if call.kind == entry.step.kind == "jobs" and are_other_places(call.digest, entry.origin.digest):
+            raise Unsure(
+                entry.step,
+                "it now has its jobs in another order, or another number of them, so their results would go to the "
+                "wrong places. Sort a set, and read a list that may change inside of a step",
+            )
         if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
             raise Unsure(
                 entry.step,

@@ -8,9 +8,11 @@ Elsewhere: the names of branches (branches.py); how a call finds its stored step
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -33,6 +35,7 @@ FORGOTTEN: Final = "0 - - "
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
 _FIXED: Final = (*_PRINTABLE, tuple, frozenset)
+_FUTURES: Final = (asyncio.Future, Future)
 _PARTLY: Final = "?"
 """Ends the digest of arguments among which is an object that shows nothing of itself."""
 _MOST_VALUES: Final = 5000
@@ -84,6 +87,17 @@ def digest_of(
     bound = _bound(function)
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
     return ".".join([first, *(_part(salt, _Writer().write(each) if each else "", key) for each in both)])
+
+
+def digest_of_jobs(salt: int, jobs: list[str]) -> str:
+    """The digest of gathered *jobs*. Its parts: of their list; of the same without the order; their number."""
+    return f"{_part(salt, repr(jobs), None)}.{_part(salt, repr(sorted(jobs)), None)}.{len(jobs)}"
+
+
+def are_other_places(one: str, other: str) -> bool:
+    """Whether two digests of gathered jobs cannot mean the same job in each place."""
+    same = [left == right for left, right in zip(one.split("."), other.split("."), strict=True)]
+    return not same[0] and (same[1] or not same[2])
 
 
 def _part(salt: int, text: str, key: str | None) -> str:
@@ -167,6 +181,9 @@ class _Writer:
         if issubclass(kind, Mapping):
             keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in list(value.items())), key=_first)
             return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
+        if issubclass(kind, _FUTURES) and value.done() and not value.cancelled():
+            # `exception()` of a task would keep Python from logging an error that nobody has read.
+            return inner(value.result()) if value._exception is None else "failed"
         if issubclass(kind, type | FunctionType):
             return str(value.__qualname__)
         attributes = _attributes(value, by_id=self._by_id)

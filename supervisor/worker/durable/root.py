@@ -35,7 +35,7 @@ class Root:
         self._run = run
         self._offers = offers
         self._steps: WorkerSteps | None = None
-        self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0])
+        self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0], run.job.id)
         if run.job.token > 1:
             self._tree.earlier = EarlierRuns(run, self._tree, offers.steps, lambda: self.steps)
 

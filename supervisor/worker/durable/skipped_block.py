@@ -15,12 +15,18 @@ Elsewhere: jumps (block_exits.py); what follows from all this (transaction.py).
 from __future__ import annotations
 
 import ast
+import asyncio
+import io
 import linecache
+import queue
 import threading
+from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from itertools import count
+from operator import length_hint
 from types import CodeType, FrameType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from supervisor.worker.durable.block_exits import has_jumped
 from supervisor.worker.durable.origin import state_of
@@ -30,6 +36,7 @@ JUMP: Final = "return"
 """Stands for a jump among the names of variables. No variable has this name."""
 
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+_LOOPS: Final = (ast.For, ast.AsyncFor, ast.While)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _ENTERS: Final = ("__enter__", "__aenter__")
 
@@ -41,6 +48,7 @@ class _Source(NamedTuple):
     """What the source code says about a block."""
 
     used: frozenset[str] = frozenset()
+    assigned: frozenset[str] = frozenset()
     read_later: frozenset[str] = frozenset()
     jumps: bool = True
 
@@ -62,27 +70,53 @@ class BlockWatch:
         self._source = source = _source(code, frame.f_lineno)
         passed = () if code is handler else (*code.co_varnames[: code.co_argcount], *code.co_freevars)
         shared = {*code.co_cellvars, *code.co_freevars} if alone else set()  # an inner function may change these
-        watched = (source.used | shared) & source.read_later
+        watched = (source.used | shared) & source.read_later | source.assigned.intersection(code.co_freevars)
         local = frame.f_locals
         self._passed = {name: local[name] for name in passed if name in source.used and name in local}
         self._watched = [name for name in watched if name in local]
         self._before = self._states()
 
-    def _states(self) -> dict[str, str]:
+    def _values(self) -> dict[str, object]:
         local = self._frame.f_locals
         values = {**self._passed, **{name: local.get(name) for name in self._watched}}
-        return {name: state_of(one) for name, one in values.items() if not isinstance(one, HandlerTransaction)}
+        return {name: one for name, one in values.items() if not isinstance(one, HandlerTransaction)}
 
-    def changes(self) -> list[str]:
+    def _states(self) -> dict[str, str]:
+        return {name: state_of(_shown(one)) for name, one in self._values().items()}
+
+    def changes(self, *, failed: bool = False) -> list[str]:
         """What the block has done that a later run would miss. Call it while the block is left."""
         changed = [name for name, state in self._states().items() if state != self._before.get(name)]
-        return [JUMP, *changed] if has_jumped(self._frame) else changed
+        used = {name: one for name, one in self._values().items() if name in self._source.used and name not in changed}
+        changed += [name for name, one in used.items() if _is_iterator(one) and _shown(one) is one]
+        return [JUMP, *changed] if not failed and has_jumped(self._frame) else changed
 
     def missed(self, changes: Iterable[str]) -> str | None:
         """The first of the *changes* of an earlier run that still matters, and that the skipped block has not made."""
         now = self._states()
         same = {name for name, state in self._before.items() if now.get(name) == state}
         return next((name for name in changes if name in same or (name == JUMP and self._source.jumps)), None)
+
+
+def _is_iterator(value: object) -> bool:
+    return hasattr(type(value), "__next__") or hasattr(type(value), "__anext__")
+
+
+def _shown(value: Any) -> object:
+    """What is in a queue, or how far an iterator has come. Else *value*: then an iterator has always changed."""
+    if isinstance(value, asyncio.Queue | queue.Queue | queue.SimpleQueue):
+        return value.qsize(), list(getattr(value, "_queue", getattr(value, "queue", ())))
+    if isinstance(value, deque):
+        return list(value)
+    if not _is_iterator(value):
+        return value
+    if isinstance(value, io.IOBase) and (value.closed or not value.readable()):
+        return None  # to write is an effect, which later runs are meant to skip
+    if isinstance(value, count):
+        return repr(value)
+    if hasattr(type(value), "__length_hint__"):
+        return length_hint(value)
+    return getattr(value, "line_num", value)  # of csv
 
 
 def _wraps(frame: FrameType) -> bool:
@@ -101,22 +135,31 @@ def _source(code: CodeType, line: int) -> _Source:
     around = [
         one
         for one in ast.walk(module)  # outer nodes come first
-        if isinstance(one, (*_SCOPES, ast.With, ast.AsyncWith)) and one.lineno <= line <= (one.end_lineno or 0)
+        if isinstance(one, (*_SCOPES, *_LOOPS, ast.With, ast.AsyncWith)) and one.lineno <= line <= (one.end_lineno or 0)
     ]
     function = next((one for one in reversed(around) if isinstance(one, _SCOPES)), None)
     block = next((one for one in reversed(around) if isinstance(one, ast.With | ast.AsyncWith)), None)
     if function is None or block is None:
         return _Source()
-    first: dict[str, ast.Name] = {}
-    for one in _names(ast.iter_child_nodes(function)):
-        if one.lineno > (block.end_lineno or 0):
-            first.setdefault(one.id, one)
+    end = block.end_lineno or 0
+    ways = [[one for one in _names(ast.iter_child_nodes(function)) if one.lineno > end]]
+    for loop in around[around.index(function) :]:
+        if isinstance(loop, _LOOPS):  # its next round
+            again = list(_names([loop.test if isinstance(loop, ast.While) else loop.target, *loop.body]))
+            ways.append([one for one in again if one.lineno > end] + again)
     inside = [one for statement in block.body for one in ast.walk(statement)]
     return _Source(
         frozenset(one.id for one in inside if isinstance(one, ast.Name)),
-        frozenset(name for name, one in first.items() if isinstance(one.ctx, ast.Load)),
+        frozenset(one.id for one in inside if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)),
+        frozenset(name for way in ways for name in _read_first(way)),
         any(isinstance(one, ast.Return | ast.Break | ast.Continue) for one in inside),
     )
+
+
+def _read_first(names: list[ast.Name]) -> list[str]:
+    """The variables whose first use among *names* reads them."""
+    first = {one.id: one for one in reversed(names)}
+    return [name for name, one in first.items() if isinstance(one.ctx, ast.Load)]
 
 
 def _names(nodes: Iterable[ast.AST]) -> Iterator[ast.Name]:

@@ -40,7 +40,7 @@ from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
 from supervisor.worker.durable.function import Invocation, StepFunction
 from supervisor.worker.durable.items import digest_of_item
-from supervisor.worker.durable.origin import Origin, digest_of
+from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs
 from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.transaction import WorkerStepTransaction
 from supervisor.worker.durable.unawaited import Unawaited
@@ -151,7 +151,8 @@ class WorkerSteps:
             children.check(self.run, name, jobs)
         except InvalidStep as error:
             self.refuse(name, error.reason)
-        call = self.new_call(name, "jobs", tuple(f"{job.kind} {job.payload_json}" for job in jobs))
+        call = self.new_call(name, "jobs")
+        call.digest = digest_of_jobs(self.run.job.id, [f"{job.kind} {job.payload_json}" for job in jobs])
         call.jobs = jobs
         return self._drive(call, self._gather(call))
 

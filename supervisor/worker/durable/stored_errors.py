@@ -31,6 +31,7 @@ __all__ = ["MAX_BYTES", "decode", "encode", "from_text"]
 
 MAX_BYTES: Final = 64 * 1024
 
+_CHANGED: Final = '{"changed":'
 _FORMAT: Final = 1
 _LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
 """The room of one value. Each is tried in turn, so the largest values are given up first."""
@@ -60,6 +61,19 @@ def encode(error: BaseException) -> str:
                 return text
     lost = {"format": _FORMAT, "lost": f"the step's {type(error).__name__[:100]} ({why})"}
     return _TO_ESCAPE.sub(_escape, json.dumps(lost, ensure_ascii=False))
+
+
+def with_changes(text: str, names: list[str]) -> str:
+    """Add to the *text* of an error the *names* of the variables that a block had changed before it raised."""
+    return f"{_CHANGED}{json.dumps(names)},{text[1:]}" if names else text
+
+
+def changed_before(text: str | None) -> list[str]:
+    """The names that `with_changes` has added to *text*."""
+    if text is None or not text.startswith(_CHANGED):
+        return []
+    names: list[str] = json.JSONDecoder().raw_decode(text, len(_CHANGED))[0]
+    return names
 
 
 def decode(text: str, refuse: Refuse) -> BaseException:

@@ -72,7 +72,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
-        self._changes = self._watch.changes() if error is None else []
+        self._changes = self._watch.changes(failed=error is not None)
         try:
             caught = await super().__aexit__(kind, error, trace)
         except BaseException as refused:
@@ -95,7 +95,7 @@ class WorkerStepTransaction(HandlerTransaction):
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
-        self._changes = self._watch.changes() if error is None else []
+        self._changes = self._watch.changes(failed=error is not None)
         try:
             caught = super().__exit__(kind, error, trace)
         except BaseException as refused:
@@ -116,6 +116,8 @@ class WorkerStepTransaction(HandlerTransaction):
         call, steps = self._call, self._steps
         yield from steps.ask(call)
         if call.delivered and call.stored.state == "failed":
+            for name in stored_errors.changed_before(call.stored.value):
+                self._refuse_change(name)
             raise steps.error_of(call)
         handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
         try:
@@ -143,9 +145,12 @@ class WorkerStepTransaction(HandlerTransaction):
             )
             self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
         if missed is not None:
-            reason = f"its block has changed {missed!r}, which is used after it, but later runs skip the block"
-            self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
+            self._refuse_change(missed)
         return isinstance(error, AlreadyCommitted)
+
+    def _refuse_change(self, name: str) -> None:
+        reason = f"its block has changed {name!r}, which is used after it, but later runs skip the block"
+        self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
 
     def _read_value(self) -> None:
         self.value = ANYTHING.decode(self._call.stored.value or "null")
@@ -169,7 +174,13 @@ class WorkerStepTransaction(HandlerTransaction):
             yield conductor.stop_at(call, error)
         elif isinstance(error, Exception | SystemExit):
             call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))
-            call.ends("failed", stored_errors.encode(error), ran_s, Outcome.failed(error).error)
+            changed = [name for name in self._changes if name != JUMP]
+            call.ends(
+                "failed",
+                stored_errors.with_changes(stored_errors.encode(error), changed),
+                ran_s,
+                Outcome.failed(error).error,
+            )
             call.error = error
         elif error is not None:
             if not isinstance(error, GeneratorExit):
@@ -180,6 +191,7 @@ class WorkerStepTransaction(HandlerTransaction):
             self._transactions.step_ended(self._run, "transaction", "done")
         else:  # the handler has rolled it back on purpose, by psycopg.Rollback
             call.ends("done", self._text(), ran_s)
+            call.step = call.stored._replace(again=self._mark())
         yield conductor.end(call)
         if error is None:
             self._read_value()
@@ -201,10 +213,12 @@ class WorkerStepTransaction(HandlerTransaction):
         except Unstorable as error:
             self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
 
+    def _mark(self) -> str | None:
+        return " ".join([_STOP, *self._changes]) if self._changes else None
+
     def _note(self) -> StepNote:
         call, conductor, job = self._call, self._steps.conductor, self._run.job
-        again = " ".join([_STOP, *self._changes]) if self._changes else None
-        step = call.stored._replace(state="done", value=self._text(), again=again)
+        step = call.stored._replace(state="done", value=self._text(), again=self._mark())
         if conductor.quiet:  # else another branch may be first
             step = step._replace(seen=conductor.journal.next_count())
         self._step = step

@@ -74,6 +74,17 @@ def _spawn(parent: Branch, function: Any, args: Iterable[object], *, own: bool, 
 # ---- tasks
 
 
+class _BranchTask(asyncio.Task[Any]):
+    """A task with a given hash. `asyncio.wait` returns sets, and handlers loop over them."""
+
+    def __init__(self, fingerprint: int, coro: Any, **options: Any) -> None:
+        self._fingerprint = fingerprint
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._fingerprint
+
+
 class _Tasks:
     """A task factory around the one that the loop had before."""
 
@@ -93,7 +104,7 @@ class _Tasks:
         key = here()
         del running[key]  # the earlier factory may be around another one of these
         try:
-            task = branch.task = self._make(loop, followed, options)
+            task = branch.task = self._make(loop, followed, options, branch)
         except BaseException:
             parent.tree.ended(branch)
             raise
@@ -102,7 +113,11 @@ class _Tasks:
         task.add_done_callback(partial(_task_ended, branch, coro))
         return task
 
-    def _make(self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any]) -> asyncio.Task[Any]:
+    def _make(
+        self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: Branch | None = None
+    ) -> asyncio.Task[Any]:
+        if self._before is None and branch is not None and branch.own:
+            return _BranchTask(branch.fingerprint, coro, loop=loop, **options)
         if self._before is None:
             return asyncio.Task(coro, loop=loop, **options)
         task: asyncio.Task[Any] = self._before(loop, coro, **options)
@@ -144,7 +159,7 @@ async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
 async def _in_turn(branch: Branch) -> None:
     """Let the task of *branch* end at the same point of the journal in each run."""
     tree = branch.tree
-    if not branch.own or branch.serves or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
+    if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
         return  # a task that is only a step ends when that is delivered
     if tree.earlier is not None and tree.earlier.unknown:
         await tree.earlier.look()
@@ -231,6 +246,15 @@ class _Timers:
 # ---- threads
 
 
+class _BranchFuture(Future[Any]):
+    """For threads what `_BranchTask` is for tasks."""
+
+    fingerprint: int
+
+    def __hash__(self) -> int:
+        return self.fingerprint
+
+
 @cache
 def _watch_threads() -> None:
     submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
@@ -253,6 +277,8 @@ def _watch_threads() -> None:
         except BaseException:
             parent.tree.ended(branch)
             raise
+        if branch.own and type(future) is Future:
+            vars(future)["fingerprint"], future.__class__ = branch.fingerprint, _BranchFuture
         future.add_done_callback(partial(_work_ended, branch))
         return future
 
@@ -300,11 +326,22 @@ def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
         raise
     finally:
         try:
-            conductor = branch.tree.conductor
-            if conductor is not None and conductor.orders and branch.durable and not branch.serves:
-                conductor.finish(conductor.in_turn(BranchEnd(branch)))
+            _thread_in_turn(branch)
         finally:
             del running[key]
+
+
+def _thread_in_turn(branch: Branch) -> None:
+    """Do what `_in_turn` does, in a thread. A task that awaits a thread without steps has a place itself."""
+    tree = branch.tree
+    if not branch.has_ordered_end or not (branch.durable or (branch.parent and branch.parent.task is None)):
+        return
+    if tree.earlier is not None and tree.earlier.unknown:
+        tree.earlier.look_in_thread()
+    if tree.conductor is None:
+        tree.happened_early(branch)
+    elif tree.conductor.orders:
+        tree.conductor.finish(tree.conductor.in_turn(BranchEnd(branch)))
 
 
 def _work_ended(branch: Branch, future: Future[Any]) -> None:
