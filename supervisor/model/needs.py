@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import json
+import re
 import socket
 from collections.abc import Container, Iterable
 from string import Formatter
@@ -47,6 +48,8 @@ _THROTTLED: Final = frozenset(
     }
 )  # fmt: skip
 """The codes that mean at AWS what 429 means elsewhere. Most of them come with the status 400."""
+_GAVE_UP: Final = re.compile(r"too many (\d{3}) error responses")
+"""Only this text has the status if the Retry of urllib3 has given up. requests then raises RetryError."""
 _SMTP_CLOSING: Final = 421
 _ERRNOS: Final = frozenset(
     {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED}
@@ -157,6 +160,8 @@ def _is_refusal_for_now(error: BaseException) -> bool:
 
 def _status(error: BaseException) -> int:
     """The HTTP status that *error* carries, by the attributes of the usual clients; 0 if there is none."""
+    if type(error).__name__ == "RetryError" and (found := _GAVE_UP.search(str(error))):
+        return int(found[1])
     response = getattr(error, "response", None)
     for holder, name in (
         (response, "status_code"), (error, "status_code"), (error, "http_status"), (error, "status"), (error, "code"),

@@ -87,6 +87,7 @@ def _asked_for(after: timedelta | float | str | None) -> float | None:
     """Return *after* in seconds. A text is a Retry-After header: seconds, or a date.
 
     The provider has written that text, so it raises nothing. One that cannot be read asks for no particular time.
+    Nor does one that asks for less than a second: a provider with a wrong clock would use up all attempts at once.
     """
     if not isinstance(after, str):
         return None if after is None else _seconds(after)
@@ -100,7 +101,7 @@ def _asked_for(after: timedelta | float | str | None) -> float | None:
         except (ValueError, OverflowError):
             return None
         seconds = at.replace(tzinfo=at.tzinfo or UTC).timestamp() - time.time()
-    return None if math.isnan(seconds) else min(max(seconds, 0.0), MAX_DELAY_S)
+    return min(seconds, MAX_DELAY_S) if seconds >= 1 else None
 
 
 class Retry(Exception):

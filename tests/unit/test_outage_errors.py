@@ -132,6 +132,18 @@ def test_a_server_that_is_silent_or_down(client: Client) -> None:
         assert away(client, bound.getsockname()[1])
 
 
+@pytest.mark.parametrize(("status", "expected"), [(503, True), (429, True), (404, False)])
+def test_requests_has_given_up_its_own_retries(status: int, expected: bool) -> None:
+    requests = library("requests")
+    retry = library("urllib3").Retry(0, status_forcelist=[status])
+    with server(http(status)) as port, requests.Session() as session:
+        session.trust_env = False
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=retry))
+        with pytest.raises(requests.exceptions.RetryError) as raised:
+            session.get(f"http://127.0.0.1:{port}", timeout=PATIENT_S)
+    assert says_away(raised.value) is expected
+
+
 @pytest.mark.parametrize(("code", "expected"), [(b"Throttling", True), (b"InvalidArgument", False)])
 def test_aws_throttles_with_the_status_400(code: bytes, expected: bool) -> None:
     with server(http(400, b"<Error><Code>%s</Code></Error>" % code)) as port:
@@ -163,7 +175,8 @@ def mail_is_away(after: int, answer: bytes) -> bool:
 @pytest.mark.parametrize(
     ("header", "seconds"),
     [
-        ("120", 120), (" 1.5 ", 1.5), ("-3", 0), ("9" * 400, MAX_DELAY_S), ("Sun, 06 Nov 1994 08:49:37 GMT", 0),
+        ("120", 120), (" 1.5 ", 1.5), ("-3", None), ("0", None), ("9" * 400, MAX_DELAY_S),
+        ("Sun, 06 Nov 1994 08:49:37 GMT", None),
         ("Fri Dec 31 23:59:59 9999", MAX_DELAY_S), ("", None), ("soon", None), ("nan", None), (None, None),
     ],
 )  # fmt: skip
