@@ -33,6 +33,7 @@ ENDS: Final = {
     "done": "would be done",
     "waits": "would go on, up to a step that waits",
     "partly": "went on after the rehearsal had refused them something, so a real run may differ",
+    "unknown": "got through, but it is unknown what their programs were refused or have changed",
     "snoozes": "would snooze, which says nothing about how they end",
     "fails": "would fail again",
     "lacks": "would wait, because a provider that they need is unavailable",
@@ -45,6 +46,9 @@ ENDS: Final = {
 }
 """What a rehearsal can say about a job, in the order in which people read it."""
 GOOD: Final = ("done", "waits", "gone")
+BLIND_SPOT: Final = (
+    "unknown to a rehearsal: a refusal that C code keeps to itself, and file modes or times that it sets"
+)
 
 
 class RehearsalFailed(SupervisorError):
@@ -66,6 +70,10 @@ class Rehearsed:
         calls: Where it wanted to connect to.
         files: The files that it wanted to change.
         files_guarded: False if the kernel could not keep its C libraries and programs from changing files.
+        refusals: The first error by which a library has reported a refusal of the kernel.
+        programs: The programs that it has started.
+        written: The files that it has written because they were open already.
+        may_call: Whether its handler has `rehearse=True`.
     """
 
     id: int
@@ -78,11 +86,16 @@ class Rehearsed:
     took_s: float = 0.0
     files: list[str] = field(default_factory=list)
     files_guarded: bool = True
+    refusals: list[str] = field(default_factory=list)
+    programs: list[str] = field(default_factory=list)
+    written: list[str] = field(default_factory=list)
+    may_call: bool = False
 
     @property
     def why(self) -> str:
         """The first line of the error, or what the rehearsal has refused."""
-        refused = {"outside": self.calls, "files": self.files, "partly": self.calls + self.files}.get(self.end)
+        partly = self.calls + self.files or self.refusals
+        refused = {"outside": self.calls, "files": self.files, "partly": partly, "unknown": self.programs}.get(self.end)
         if refused:
             return ", ".join(refused)
         return (self.error or "").partition("\n")[0][:200]
@@ -115,7 +128,7 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     examples: dict[tuple[str, str], Rehearsed] = {}
     for one in found:
         failure = None if one.end == "lacks" else one.failure  # such a run leaves the job's earlier failure in place
-        key = one.end, (failure or one.why) if one.end not in (*GOOD, "files", "partly") else ""
+        key = one.end, (failure or one.why) if one.end not in (*GOOD, "files", "partly", "unknown") else ""
         counts[key] += 1
         examples.setdefault(key, one)
     order = list(ENDS)
@@ -123,6 +136,21 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
         Alike(key[0], count, examples[key])
         for key, count in sorted(counts.items(), key=lambda item: (order.index(item[0][0]), -item[1]))
     ]
+
+
+def traces(found: Sequence[Rehearsed]) -> str:
+    """What the rehearsal of *found* has changed, or may have changed."""
+    written = sorted({path for one in found for path in one.written})
+    doubts = {
+        "their programs": any(one.programs for one in found),
+        "their C libraries": not all(one.files_guarded for one in found),
+        "handlers with rehearse=True": any(one.may_call for one in found),
+        "runs that did not end": any(one.end in ("killed", "stuck") for one in found),
+    }
+    said = [f"files that were open already were written: {', '.join(written[:5])}"] if written else []
+    if unknown := [who for who, applies in doubts.items() if applies]:
+        said.append(f"it is unknown what {' and '.join(unknown)} have changed")
+    return "; ".join(["their transactions were rolled back", *said]) if said else "nothing was changed"
 
 
 def sample(ids: Sequence[int], count: int) -> list[int]:

@@ -20,7 +20,14 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 MOST_REHEARSED = 10_000
-_STYLES = {"done": "green", "waits": "green", "gone": "dim", "lacks": "yellow", "outside": "yellow"}
+_STYLES = {
+    "done": "green",
+    "waits": "green",
+    "gone": "dim",
+    "lacks": "yellow",
+    "outside": "yellow",
+    "unknown": "yellow",
+}
 
 
 def read_share(text: str) -> float:
@@ -59,14 +66,18 @@ def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, c
             url, schema, settings.handlers, jobs, statement_timeout_s=settings.statement_timeout_s
         )
     alike = rehearsal.grouped(found)
+    traces = rehearsal.traces(found)
     good = all(one.end in rehearsal.GOOD for one in alike)
     if as_json:
-        output.print_json({"jobs": len(every), "rehearsed": len(found), "ends": [one.document() for one in alike]})
+        ends = [one.document() for one in alike]
+        output.print_json({"jobs": len(every), "rehearsed": len(found), "ends": ends, "traces": traces})
     else:
         out = output.console()
-        out.print(f"{output.count(len(found))} of {output.count(len(every))} jobs rehearsed; nothing was changed")
+        head = f"{output.count(len(found))} of {output.count(len(every))} jobs rehearsed; {traces}"
+        out.print(output.clean(head), markup=False, highlight=False)
         for one in alike:
             out.print(output.clean(one.text), style=_STYLES.get(one.end, "red"), markup=False, highlight=False)
+        out.print(rehearsal.BLIND_SPOT, style="dim")
     if not good:
         raise typer.Exit(exit_codes.FAILED)
 

@@ -13,6 +13,7 @@ Elsewhere: the same for network connections (outside_calls.py).
 import ctypes
 import errno
 import os
+import re
 import struct
 import sys
 import tempfile
@@ -28,6 +29,10 @@ _EVENTS: Final[dict[str, tuple[tuple[int, int | None], ...]]] = {
     "os.mkdir": ((0, 2),), "os.chmod": ((0, 2),), "os.chown": ((0, 3),), "os.utime": ((0, 3),),
     "os.rename": ((0, 2), (1, 3)), "os.link": ((0, 2), (1, 3)), "os.symlink": ((1, 2),),
 }  # fmt: skip
+#: How libraries report the kernel's refusal. SQLite has words of its own.
+_REFUSAL_TEXTS: Final = re.compile(
+    f"{os.strerror(errno.EACCES)}|{os.strerror(errno.EXDEV)}|unable to open database|readonly database", re.IGNORECASE
+)
 _WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _SEMAPHORES: Final = "/dev/shm"  # noqa: S108 - the C library keeps the locks of multiprocessing there
 
@@ -48,6 +53,11 @@ def refuse_file_changes(scratch: str) -> bool:
     sys.dont_write_bytecode = True
     sys.addaudithook(partial(_refuse, Path(scratch).resolve()))
     return sys.platform == "linux" and _restrict(scratch)
+
+
+def speaks_of_file_refusal(error: str) -> bool:
+    """Whether *error* is what a library says if it may not change a file."""
+    return _REFUSAL_TEXTS.search(error) is not None
 
 
 def _restrict(scratch: str) -> bool:

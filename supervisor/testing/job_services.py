@@ -204,7 +204,7 @@ class OnConnection(InTest):
         async with self._turn():
             with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 yield conn
-            await self._kept(_nothing())
+            await self._kept(self.after_transaction())
 
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
@@ -212,7 +212,11 @@ class OnConnection(InTest):
         with self._using(nested=_has_turn.get() or self.finish(self._take_turn())):
             with psycopg.lent(self.finish(self._driver()), is_async=False) as conn:
                 yield conn
-            self.finish(self._kept(_nothing()))
+            self.finish(self._kept(self.after_transaction()))
+
+    def after_transaction(self) -> Operation[None]:
+        """What to send where a worker would have committed a transaction of the handler."""
+        yield from ()
 
     async def _driver(self) -> Any:
         if self.loop is not None:
@@ -297,7 +301,3 @@ def _cancelled_once(conn: Any) -> Iterator[None]:
         del conn.wait
         if before is not None:
             conn.wait = before
-
-
-def _nothing() -> Operation[None]:
-    yield from ()

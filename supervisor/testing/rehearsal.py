@@ -9,8 +9,8 @@ transactions are read-only, except for those here. Each of these has a row that 
 for handlers with `rehearse=True`, other connections are allowed. Once the handlers are imported, no file can be changed
 except in a directory for temporary files.
 
-Elsewhere: refusing connections (runtime/outside_calls.py) and changes of files (runtime/file_changes.py); how a handler
-is run (perform.py, due_jobs.py).
+Elsewhere: refusing connections (runtime/outside_calls.py) and changes of files (runtime/file_changes.py); what C
+libraries and programs do (runtime/unseen.py); how a handler is run (perform.py, due_jobs.py).
 """
 
 from __future__ import annotations
@@ -30,12 +30,15 @@ from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.handler import registry
-from supervisor.runtime.file_changes import file_changes, refuse_file_changes
+from supervisor.runtime.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
 from supervisor.runtime.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
+from supervisor.runtime.unseen import Watch
 from supervisor.testing.due_jobs import Actions, Runs, carry_out
+from supervisor.testing.job_services import OnConnection
 from supervisor.worker.registry import import_handlers
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.db.queries.worker import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.testing.ran import Ran
@@ -45,6 +48,16 @@ _USUAL_S: Final = 60.0
 _MOST_S: Final = 600.0
 
 
+class _Commits(OnConnection):
+    """Makes the checks that each commit of the handler would make. *problem* is the first error of these."""
+
+    problem: str | None = None
+
+    def after_transaction(self) -> Operation[None]:
+        """Check the deferred constraints."""
+        self.problem = self.problem or (yield from testing_sql.commit_problem())
+
+
 class _Rehearsals(Runs):
     """Runs single dead jobs."""
 
@@ -52,14 +65,18 @@ class _Rehearsals(Runs):
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
         return replace(super().offers(job), rehearsal=True)
 
-    def rehearse(self, job_id: int, *, may_call: bool) -> Actions[dict[str, Any]]:
+    def rehearse(self, job_id: int, watch: Watch, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""
         yield testing_sql.never_commit()
         yield from self.start()
         job: ClaimedJob | None = yield testing_sql.claim_dead(self.schema, self.session, job_id)
         if job is None:
             return {"end": "gone"}
+        self._steps = commits = _Commits(self.adapter, self.conn, self.schema, self.session)
         ran = yield from self.run(job)
+        yield commits.after_transaction()  # Django's ORM also writes outside of the job's transactions
+        if commits.problem is not None:
+            return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {commits.problem}"}
         failure: str | None = yield testing_sql.failure_of(self.schema, job_id)
         paused: str | None = None
         if ran.event in ("snoozed", "waiting"):
@@ -67,7 +84,7 @@ class _Rehearsals(Runs):
             failure = None  # such a run leaves the job's earlier failure in place
         error = ran.error or paused
         return {
-            "end": _end(ran, error or "", paused=paused is not None, may_call=may_call),
+            "end": _end(ran, error or "", watch, paused=paused is not None, may_call=may_call),
             "kind": ran.kind,
             "status": ran.status,
             "error": error,
@@ -75,10 +92,12 @@ class _Rehearsals(Runs):
         }
 
 
-def _end(ran: Ran, error: str, *, paused: bool, may_call: bool) -> str:
+def _end(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) -> str:
     """The word of ENDS for a run. *paused* says whether it has left a step that failed and is to be tried again."""
     if ran.status == "done" or (ran.event == "waiting" and not paused):
-        return "partly" if outside_calls or file_changes else "done" if ran.status == "done" else "waits"
+        if outside_calls or file_changes or watch.refusals:
+            return "partly"
+        return "unknown" if watch.programs() else "done" if ran.status == "done" else "waits"
     if not may_call and (outside_calls or speaks_of_refusal(error)):
         return "outside"
     if file_changes:
@@ -115,6 +134,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
         sys.path.insert(0, os.getcwd())
         import_handlers(asked["handlers"])
         guarded = refuse_file_changes(asked["scratch"])
+        watch = Watch(lambda text: speaks_of_file_refusal(text) or (not may_call and speaks_of_refusal(text)))
         adapter = adapters.of(used)
         for job_id, kind in asked["jobs"]:
             handler = registry().get(kind)
@@ -124,18 +144,21 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             _say(answers, id=job_id, limit_s=_limit(handler))
             outside_calls.clear()
             file_changes.clear()
+            watch.begin()
             began = time.monotonic()
             found: Any
             try:
                 with undone():
-                    found = carry_out(adapter, _Rehearsals(used, adapter, schema).rehearse(job_id, may_call=may_call))
+                    run = _Rehearsals(used, adapter, schema).rehearse(job_id, watch, may_call=may_call)
+                    found = carry_out(adapter, run)
             except Exception as error:  # from our own statements: a unique key may be taken
                 if adapter.driver.closed:
                     raise
                 found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
             took = time.monotonic() - began
             tried = {"calls": outside_calls[:5], "files": file_changes[:5], "files_guarded": guarded}
-            _say(answers, id=job_id, took_s=round(took, 3), **tried, **found)
+            signs = {"refusals": watch.refusals, "programs": watch.programs()[:5], "written": watch.written()[:5]}
+            _say(answers, id=job_id, took_s=round(took, 3), may_call=may_call, **tried, **signs, **found)
 
 
 def _connection(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor import retry_jobs
-from supervisor.rehearsal import GOOD, RehearsalFailed, Rehearsed, grouped, rehearse
+from supervisor.rehearsal import GOOD, RehearsalFailed, Rehearsed, grouped, rehearse, traces
 from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support import warm
@@ -135,6 +135,7 @@ def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_pa
     ends = {
         **dict.fromkeys(("remove", "write", "create", "move", "chmod", "rmtree"), "files"),
         "caught": "partly", "temporary": "done", "program": "fails", "library": "fails",
+        "library, caught": "partly", "unchecked program": "unknown", "temporary, by a program": "unknown",
     }  # fmt: skip
     if not run(db, [dead(db, "r.lacks")]).popitem()[1].files_guarded:
         missing("this kernel has no Landlock")
@@ -143,6 +144,35 @@ def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_pa
     assert (list(tmp_path.iterdir()), upload.stat().st_ctime_ns) == ([upload], before.st_ctime_ns)
     said = [group.text for group in grouped(found.values())]
     assert any(text.startswith(f"6 need to change a file, which a rehearsal refuses: {upload} ") for text in said)
+
+
+def test_a_job_fails_if_one_of_its_commits_would(db: Database) -> None:
+    db.execute("create table parent (id int primary key)")
+    db.execute("create table child (id int references parent deferrable initially deferred)")
+    child, parent = "insert into child values (1)", "insert into parent values (1)"
+    cases = [("select", child), (child, parent), (f"{child}; {parent}", "select"), ("select", f"{child}; {parent}")]
+    cases.append((parent, "commit"))  # the check leaves the guard against commits in place
+    jobs = [dead(db, "r.deferred", json.dumps({"first": first, "last": last})) for first, last in cases]
+    before = checksums(db)
+    found = list(run(db, jobs).values())
+    assert checksums(db) == before
+    assert [one.end for one in found[:4]] == ["fails", "fails", "done", "done"]
+    assert found[0].why.startswith('at its commit, ForeignKeyViolation: insert or update on table "child"')
+
+
+def test_what_a_rehearsal_cannot_refuse_or_see_is_said(
+    db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = tmp_path / "log"
+    monkeypatch.setenv("REHEARSAL_OPEN_FILE", str(log))
+    jobs = [
+        dead(db, "r.files", json.dumps({"how": how, "path": str(log)})) for how in ("mode, by a program", "open file")
+    ]
+    program, writer, caught = run(db, [*jobs, dead(db, "r.connects_if_possible")]).values()
+    assert (program.end, program.why, writer.end, caught.end) == ("unknown", "chmod", "done", "partly")
+    assert caught.why.startswith("OperationalError")
+    assert "it is unknown what their programs" in traces([program])
+    assert f"were written: {log}" in traces([writer])
 
 
 def test_handlers_that_cannot_be_imported_are_named(db: Database) -> None:

@@ -15,6 +15,8 @@ import psycopg
 
 from supervisor import Backoff, Cancel, Job, Retry, Snooze, Unavailable, handler
 
+OPEN_FILE = os.open(os.environ.get("REHEARSAL_OPEN_FILE", os.devnull), os.O_WRONLY | os.O_CREAT)
+
 
 def judge(n: int) -> None:
     """Fail for some numbers, in different ways."""
@@ -52,6 +54,21 @@ def connects(n: int = 0) -> None:
     """Write on a connection of its own, which no rollback would undo."""
     with psycopg.connect(os.environ["EFFECTS_DATABASE_URL"]) as conn:
         conn.execute("insert into writes (n) values (%s)", [n])
+
+
+@handler("r.connects_if_possible")
+def connects_if_possible() -> None:
+    with contextlib.suppress(psycopg.Error):
+        connects()
+
+
+@handler("r.deferred")
+def deferred(job: Job, first: str, last: str) -> None:
+    statements: Any = (first, last)
+    with job.step_transaction("first") as conn:
+        conn.execute(statements[0])
+    with job.transaction() as conn:
+        conn.execute(statements[1])
 
 
 @handler("r.allowed", rehearse=True)
@@ -111,7 +128,15 @@ def files(how: str, path: Path) -> None:
         path.parent.mkdir(exist_ok=True)
         Path(os.devnull).write_text("nothing")
         with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile():
+            shutil.copy(path, directory)
+
+    def temporary_program() -> None:
+        with tempfile.TemporaryDirectory() as directory:
             subprocess.run(["cp", shutil.copy(path, directory), f"{directory}/again"], check=True)
+
+    def library_caught() -> None:
+        with contextlib.suppress(sqlite3.Error):
+            sqlite3.connect(path.with_name("db")).execute("create table t (n)")
 
     {
         "remove": path.unlink,
@@ -122,6 +147,11 @@ def files(how: str, path: Path) -> None:
         "rmtree": lambda: shutil.rmtree(path.parent),
         "caught": caught,
         "temporary": temporary,
+        "temporary, by a program": temporary_program,
+        "library, caught": library_caught,
+        "unchecked program": lambda: subprocess.run(["cp", path, path.with_name("copy")], check=False),
+        "mode, by a program": lambda: subprocess.run(["chmod", "600", path], check=True),
+        "open file": lambda: os.write(OPEN_FILE, b"a line"),
         "program": lambda: subprocess.run(["rm", path], check=True),
         "library": lambda: sqlite3.connect(path.with_name("db")).execute("create table t (n)"),
     }[how]()

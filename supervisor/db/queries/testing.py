@@ -140,6 +140,18 @@ _NEVER_COMMIT: Final = """
 create temporary table supervisor_rehearsal (never integer unique deferrable initially deferred) on commit drop
 """
 
+# The error at the end undoes the block, so the rows that forbid a commit are back, and all checks are deferred again.
+_AS_AT_COMMIT: Final = """
+do $$
+begin
+    delete from pg_temp.supervisor_rehearsal;
+    set constraints all immediate;
+    raise sqlstate 'QS0RH';
+exception when sqlstate 'QS0RH' then
+end
+$$
+"""
+
 _LISTED: Final = """
 select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text, coalesce(j.unique_key, h.unique_key),
        to_json(case when g.gate is null then j.run_at else g.due_at end) #>> '{}',
@@ -341,6 +353,18 @@ def never_commit() -> Operation[None]:
     yield Statement("set transaction read write")
     yield Statement(_NEVER_COMMIT)
     yield Statement("insert into supervisor_rehearsal values (1), (1)")
+
+
+def commit_problem() -> Operation[str | None]:
+    """The error that deferred constraints and triggers would raise at a commit now, apart from `never_commit`."""
+    problem = None
+    yield Statement("savepoint supervisor_trial")
+    try:
+        yield Statement(_AS_AT_COMMIT)
+    except Exception as error:  # a trigger may raise any error
+        problem = f"{type(error).__name__}: {error}"
+    yield from undo_trial()
+    return problem
 
 
 def begin_trial(adapter: Adapter) -> Operation[bool]:

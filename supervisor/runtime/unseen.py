@@ -1,0 +1,108 @@
+"""Signs of what this process does past the audit hooks that refuse connections and changes of files.
+
+    watch = Watch(is_refusal)    from now on, for the life of the process
+    watch.begin()                before a run
+    watch.refusals               errors that libraries have raised for the kernel's refusals, even if they were caught
+    watch.programs()             other processes: nobody sees what they are refused, and they can change a file's mode
+    watch.written()              files that were open before, and have been written
+
+C code that neither raises an error nor starts a program leaves no sign.
+
+Elsewhere: the refusals (outside_calls.py, file_changes.py).
+"""
+
+import inspect
+import os
+import resource
+import stat
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final
+
+_STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn")
+_FORKS: Final = ("os.fork", "os.forkpty")
+_UNNAMED: Final = "another process"
+_TOOL: Final = 4  # an id of sys.monitoring that is not set aside for debuggers, coverage or profilers
+
+
+class Watch:
+    """Collects the signs for one run at a time. *is_refusal* judges the text of an error."""
+
+    def __init__(self, is_refusal: Callable[[str], bool]) -> None:
+        self._is_refusal = is_refusal
+        self.begin()
+        sys.addaudithook(self._audited)
+        if (monitoring := getattr(sys, "monitoring", None)) is not None:
+            monitoring.use_tool_id(_TOOL, "pg-supervisor")
+            monitoring.register_callback(_TOOL, monitoring.events.RAISE, lambda _code, _at, error: self._raised(error))
+            monitoring.set_events(_TOOL, monitoring.events.RAISE)
+        else:  # Python 3.11
+            threading.settrace(self._traced)
+            sys.settrace(self._traced)
+
+    def begin(self) -> None:
+        """Forget the earlier runs."""
+        self.refusals: list[str] = []
+        self._programs: list[str] = []
+        self._children = _children()
+        self._open = _open_files()
+
+    def programs(self) -> list[str]:
+        """The programs that the run has started."""
+        return list(dict.fromkeys(self._programs)) or ([] if _children() == self._children else [_UNNAMED])
+
+    def written(self) -> list[str]:
+        """The files that were open for writing before the run, and have changed."""
+        return [path for path, state in _open_files().items() if self._open.get(path, state) != state]
+
+    def _audited(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in _STARTS:  # only the name: arguments may hold secrets
+            self._programs.append("a shell" if event == "os.system" else Path(os.fsdecode(arguments[0])).name)
+        elif event in _FORKS:
+            self._programs.append(_UNNAMED)
+
+    def _traced(self, frame: FrameType, event: str, argument: Any) -> Any:
+        frame.f_trace_lines = False
+        if event == "exception":
+            self._raised(argument[1])
+        return self._traced
+
+    def _raised(self, error: BaseException) -> None:
+        if self.refusals or isinstance(error, GeneratorExit | StopIteration | LookupError | AttributeError):
+            return
+        # Not str(error): that may run the user's code.
+        text = " ".join(one for one in error.args if type(one) is str)
+        if self._is_refusal(text) and not _importing():
+            self.refusals.append(f"{type(error).__name__}: {' '.join(text.split())[:200]}")
+
+
+def _importing() -> bool:
+    """Whether a module is being imported. Libraries then try what the machine can do, such as a socket for IPv6."""
+    return "_find_and_load" in [frame.f_code.co_name for frame, _ in walk_stack(inspect.currentframe())]
+
+
+def _children() -> tuple[int, set[str]]:
+    """A number that grows with each child that has ended, and the children that live."""
+    living: set[str] = set()
+    for listed in Path("/proc/self/task").glob("*/children"):
+        with suppress(OSError):  # the thread has ended
+            living.update(listed.read_text().split())
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt, living
+
+
+def _open_files() -> dict[str, tuple[int, int]]:
+    """The time and size of each file that is open for writing, except for the process's own output."""
+    found = {}
+    output = os.fstat(2)
+    for link in Path("/proc/self/fd").glob("*"):
+        with suppress(OSError):  # it was closed meanwhile
+            file = link.stat()
+            writable = stat.S_ISREG(file.st_mode) and file.st_nlink and link.lstat().st_mode & stat.S_IWUSR
+            if writable and not os.path.samestat(file, output):
+                found[str(link.readlink())] = file.st_mtime_ns, file.st_size
+    return found
