@@ -158,11 +158,16 @@ def test_a_time_limit_that_did_not_fire_before_the_first_step_does_not_fire_in_a
     assert stage.play(order).done() == ["ship"]
 
 
-def test_a_time_limit_that_fired_before_the_first_step_fires_again(stage):
+@pytest.mark.parametrize("later", [None, 0, 2])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_time_limit_that_has_fired_fires_again_however_soon_its_block_ends(stage, later, is_first):
     async def order(job: Job):
+        if not is_first:
+            await job.step("begin", int)
         try:
             async with asyncio.timeout(0.01):
-                await asyncio.sleep(turned(job, 60, 2))
+                if (seconds := turned(job, 60, later)) is not None:
+                    await asyncio.sleep(seconds)
             await job.step("ship", stage.do, "ship")
         except TimeoutError:
             await job.step("refund", stage.do, "refund")

@@ -12,7 +12,8 @@ Only then does anything new begin.
     call.py, origin.py, items.py   one such call, and what identifies it in all runs
     series.py                      the calls that a library makes for a branch, such as those of an agent
     branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed
-    locks.py, earlier.py           the order at locks; what happens before the handler has asked for a step
+    locks.py, time_limits.py       where a branch of a later run waits, so that it passes as it did before
+    earlier.py                     what happens before the handler has asked for a step
     rest.py, patience.py           whether a branch can go on by itself, and for how long that is waited for
     journal.py, numbered.py        which stored step belongs to which call, and whose turn it is
     conductor.py                   what happens next in a run; pending.py, waits.py, notes.py: what it keeps track of

@@ -219,6 +219,18 @@ class BranchEnd(Call):
         self.turn, self.receiver = 1, branch
 
 
+class Hold(Call):
+    """A branch of a later run that waits until it may go on. Nothing is stored about it."""
+
+    def __init__(self, branch: Branch) -> None:
+        super().__init__(branch, "hold", "branch")
+        self.receiver = branch
+
+    def count(self) -> None:
+        """Take no turn: the first run does not make this call."""
+        self.lineage = self.branch.lineage
+
+
 def label_of(step: StoredStep) -> str:
     """The name of *step* as operators write it."""
     return step.name if step.number == 1 else f"{step.name}#{step.number}"

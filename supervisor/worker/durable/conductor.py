@@ -29,7 +29,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Timer, Unsure
+from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
 from supervisor.worker.durable.notes import Notes
@@ -39,6 +39,7 @@ from supervisor.worker.durable.patience import Patience
 from supervisor.worker.durable.pending import Pending
 from supervisor.worker.durable.store import Store, finish_on
 from supervisor.worker.durable.stuck import Stuck
+from supervisor.worker.durable.time_limits import AtLimit
 from supervisor.worker.durable.unwinding import Unwinding
 from supervisor.worker.durable.waits import Waits
 
@@ -220,8 +221,8 @@ class Conductor:
         catches_up = not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks)
         return catches_up and self.halted is None and self.orders
 
-    async def in_turn(self, call: BranchEnd | AtLock) -> None:
-        """Return when it is the turn of a branch to end, or to pass a lock."""
+    async def in_turn(self, call: BranchEnd | Hold) -> None:
+        """Return when it is the turn of a branch to end, or to go on."""
         try:
             await self.ask(call)
         finally:
@@ -341,7 +342,8 @@ class Conductor:
         if not self.loaded:
             self._open(await self.store.load(self.run))
             return True
-        self._look_up()
+        if self._look_up():
+            return True
         if pending.at_locks and (passes := pending.at_locks.take_due(self.journal)) is not None:
             return await self.hand(passes)
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
@@ -382,9 +384,9 @@ class Conductor:
             self.unwinding.free_threads()
         return False
 
-    def _look_up(self) -> None:
-        """Find the stored steps of the calls that have come."""
-        pending, timers = self.pending, self.tree.timers
+    def _look_up(self) -> bool:
+        """Find the stored steps of the calls that have come. True if a branch has only waited for this, and goes on."""
+        pending, timers, goes_on = self.pending, self.tree.timers, False
         asked, pending.asked = [*timers, *pending.asked], []
         timers.clear()
         for call in asked:
@@ -392,12 +394,17 @@ class Conductor:
                 continue
             if isinstance(call, AtLock):
                 pending.at_locks.add(call)
+            elif isinstance(call, AtLimit):
+                if not call.is_late:
+                    self.deliver(call)
+                    goes_on = True
             elif call.step is not None or self.journal.claim(call):
                 pending.sort(call, self.journal)
             elif isinstance(call, Timer):
                 self.waits.add(call)
             else:
                 (pending.loose if call.is_action else pending.ended).append(call)
+        return goes_on
 
     # ---- outcomes
 

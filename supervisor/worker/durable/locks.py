@@ -3,7 +3,7 @@
 That order need not be stored: a branch that got the lock first has also asked for its next step first. So a branch
 waits in front of the lock until the run has come to that step.
 
-Python has no hook for this, so `acquire` is wrapped, when a later run first starts a branch. `threading.Lock` cannot be
+Python has no hook for this, so `acquire` is wrapped, when the first later run begins. `threading.Lock` cannot be
 wrapped.
 
 Always true: this only delays a branch, and only until its run has caught up or is stuck. Memory allows that too.
@@ -22,7 +22,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.worker.durable.branches import Branch, is_library, lineages_of, outside_of_steps
-from supervisor.worker.durable.call import Call
+from supervisor.worker.durable.call import Hold
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.journal import Journal
@@ -32,17 +32,12 @@ _LOOKS_AHEAD: Final = 500
 """So many stored steps are read for the branches that may share a semaphore."""
 
 
-class AtLock(Call):
-    """A branch that waits in front of *lock*. Nothing is stored about it."""
+class AtLock(Hold):
+    """A branch that waits in front of *lock*."""
 
     def __init__(self, branch: Branch, lock: object) -> None:
-        super().__init__(branch, "lock", "branch")
-        self.receiver = branch
+        super().__init__(branch)
         self.lock = lock
-
-    def count(self) -> None:
-        """Take no turn: only later runs make this call."""
-        self.lineage = self.branch.lineage
 
 
 class Queue:

@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.worker.durable import ending
 from supervisor.worker.durable.branches import Tree, running
 from supervisor.worker.durable.earlier import EarlierRuns
+from supervisor.worker.durable.locks import watch_locks
 from supervisor.worker.durable.steps import WorkerSteps
+from supervisor.worker.durable.time_limits import watch_time_limits
 from supervisor.worker.durable.watch import follow, watch
 
 if TYPE_CHECKING:
@@ -38,6 +40,8 @@ class Root:
         self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0], run.job.id)
         if run.job.token > 1:
             self._tree.earlier = EarlierRuns(run, self._tree, offers.steps, lambda: self.steps)
+            watch_locks()
+            watch_time_limits()
 
     @property
     def steps(self) -> WorkerSteps:

@@ -19,7 +19,7 @@ import contextvars
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Generator, Iterable
+from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
 from types import FrameType, coroutine
@@ -29,7 +29,6 @@ from supervisor.adapters.operation import drive_async
 from supervisor.model.steps import Waiting, inside_step
 from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, outside_of_steps, running
 from supervisor.worker.durable.call import BranchEnd, Call, Timer
-from supervisor.worker.durable.locks import watch_locks
 from supervisor.worker.durable.origin import mark_of
 
 T = TypeVar("T")
@@ -65,12 +64,6 @@ def _by_application(branch: Branch) -> bool:
     return not is_library(frame.f_globals, branch.tree.package)
 
 
-def _spawn(parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: str = "") -> Branch:
-    if own and parent.tree.earlier is not None:
-        watch_locks()
-    return parent.tree.spawn(parent, function, args, own=own, mark=mark)
-
-
 # ---- tasks
 
 
@@ -97,7 +90,7 @@ class _Tasks:
             return self._make(loop, coro, options)
         arguments = _arguments(coro)
         mark = mark_of(arguments) if _in_any_order() else ""
-        branch = _spawn(parent, coro, arguments, own=_by_application(parent), mark=mark)
+        branch = parent.tree.spawn(parent, coro, arguments, own=_by_application(parent), mark=mark)
         branch.coroutine = coro
         followed: Any = _as_branch(branch, coro)
         followed.__qualname__ = getattr(coro, "__qualname__", "branch")
@@ -270,7 +263,7 @@ def _watch_threads() -> None:
         # A plain handler may have an event loop of its own, whose tasks are no branches.
         if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
-        branch = _spawn(parent, function, args, own=_by_application(parent))
+        branch = parent.tree.spawn(parent, function, args, own=_by_application(parent))
         branch.pool = pool
         try:
             future = branch.work = submit(pool, _in_thread, branch, partial(function, *args, **options))
@@ -288,7 +281,7 @@ def _watch_threads() -> None:
         # Threads that a library starts, such as those of a pool, serve other jobs too.
         if parent is None or is_library(_starter(sys._getframe(1)).f_globals, parent.tree.package):
             return start(thread)
-        branch = _spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
+        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
         thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
         try:
             return start(thread)
