@@ -39,8 +39,10 @@ from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.model.cron import Timetable, check_missed, check_zone, read_line
 from supervisor.model.handler import Handler
 from supervisor.model.job_options import OnDead, Seconds, State
+from supervisor.model.keys import filled_for_schedule
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.payload import EMPTY, check_text
+from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
@@ -224,8 +226,11 @@ def add_schedule(
     where = queue_schema(schema)
 
     def operation() -> Operation[bool]:
-        [keyed] = yield from enqueue_sql.readable_keys(where, [job])
-        chosen = keyed.chosen("skip")
+        chosen = job.chosen("skip")
+        if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
+            declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
+            chosen = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
+            chosen["filled"] = filled_for_schedule(declared, job.keys, job.payload_json)
         chosen.pop("on_conflict", None)
         if job.headers_json != EMPTY:
             chosen["headers"] = json.loads(job.headers_json)

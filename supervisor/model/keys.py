@@ -16,7 +16,7 @@ import hashlib
 import inspect
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
@@ -51,6 +51,17 @@ def filled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> dict[
     """
     values = json.loads(payload, parse_float=Decimal) if keys else {}
     return {option: _filled(option, key, values, arguments) for option, key in keys.items()}
+
+
+def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payload: str) -> dict[str, Any]:
+    """Return the handler's keys for an encrypted schedule, and what they are made from (keys_to_fill in 085_cron.sql).
+
+    Args:
+        own: The keys that the schedule sets itself.
+    """
+    keys = {name: key for name, key in with_braces(declared).items() if name not in own}
+    arguments = declared.get("arguments", {})
+    return {"from": {**keys, "arguments": arguments}, "keys": filled(keys, payload, arguments)}
 
 
 def named_in(keys: Mapping[str, str], arguments: Arguments) -> dict[str, Mapping[str, Any]]:

@@ -16,9 +16,13 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import pytest
 from cryptography.fernet import Fernet
 
+from supervisor.errors import InvalidSchedule
+from supervisor.runtime import encryption
 from supervisor.runtime.encryption import Keyring
+from supervisor.schedules import add_schedule, run_schedule
 from tests.support.database import Database
 from tests.support.faketime import FAKETIME, environment
 from tests.support.service import Service
@@ -314,6 +318,45 @@ def test_keys_that_a_handler_declares_later_are_filled_or_the_schedule_says_why_
     problem = wait_until(lambda: stored(db, "lacking", "problem"), 20, "the entry has a problem")
     assert "{account} cannot be filled: the payload lacks this argument" in problem
     assert db.rows("select distinct ordering_key from supervisor.jobs") == [("o:7",)]
+
+
+def test_encrypted_schedules_follow_the_keys_of_their_handler(db: Database, service: Start) -> None:
+    def declare(template: str) -> None:
+        declared = {"ordering_key": template, "arguments": {"account": {"default": None}}}
+        db.execute("delete from supervisor.handler where kind = 'x'")
+        db.execute("insert into supervisor.handler values ('x', %s)", [json.dumps(declared)])
+
+    def last_key(name: str) -> str | None:
+        return db.value("select max(ordering_key) from supervisor.jobs where headers ->> 'schedule' = %s", [name])
+
+    key = Fernet.generate_key().decode()
+    encryption.use(key)
+    try:
+        add_schedule(db.connect(), "early", "x", {"account": 1}, cron=NEVER)
+        declare("v1:{account}")
+        add_schedule(db.connect(), "each", "x", {"account": 2}, cron="* * * * * *")
+    finally:
+        encryption.use(None)
+    run_schedule(db.connect(), "each")
+    assert last_key("each") == "v1:2"
+    with pytest.raises(InvalidSchedule, match="'early' is encrypted, and the keys that its handler declares now"):
+        run_schedule(db.connect(), "early")
+    service(**QUICK, env=entries(k=[]), payload_keys=key, queues="other")
+    wait_until(lambda: stored(db, "each", "fired"), 20, "the service fires")
+    run_schedule(db.connect(), "early")
+    assert last_key("early") == "v1:1"
+    declare("v2:{account}")
+    wait_until(lambda: last_key("each") == "v2:2", 20, "a tick has the new key")
+
+
+def test_no_added_schedule_fires_before_the_options_of_the_handlers_are_stored(db: Database, service: Start) -> None:
+    db.rows("select supervisor.add_schedule('added', 'k', '* * * * * *', missed => 1000)")
+    db.execute("update supervisor.schedule set next_at = date_trunc('second', now())")
+    service(**QUICK, env=entries(k=[]), queues="other")
+    wait_ticks(db, "added", 1)
+    assert db.value(
+        "select min(created_at) > (select min(first_seen) from supervisor.handler_version) from supervisor.jobs"
+    )
 
 
 def test_the_first_tick_after_a_command_counts_although_no_service_ran(db: Database, service: Start) -> None:

@@ -182,15 +182,24 @@ async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due
     return {name: Fired(*fired) for name, *fired in found}
 
 
-async def jobs_of(conn: AsyncConnection, schema: str, entry: Open) -> tuple[str, dict[str, Any], dict[str, Any]] | None:
-    """The payload and the options of the jobs of *entry*, and what their handler declares. None if it is gone."""
-    found = await rows(conn, schema, "schedule_jobs", name=entry.name)
-    return (found[0][0], found[0][1], found[0][2]) if found else None
+class Unfilled(NamedTuple):
+    """An entry with an encrypted payload, and the keys of its handler that must be filled from it."""
+
+    name: str
+    revision: int
+    payload: str
+    declared: dict[str, Any]
 
 
-async def store_keys(conn: AsyncConnection, schema: str, entry: Open, keys: Mapping[str, str]) -> None:
-    """Give the jobs of *entry* these *keys* in place of their handler's."""
-    await rows(conn, schema, "store_schedule_keys", name=entry.name, revision=entry.revision, keys=json.dumps(keys))
+async def unfilled(conn: AsyncConnection, schema: str, *, name: str | None = None, after: str = "") -> list[Unfilled]:
+    """The next entries whose keys must be filled, in the order of their names; or only the one with this *name*."""
+    return [Unfilled(*row) for row in await rows(conn, schema, "unfilled_schedules", name=name, after=after)]
+
+
+async def store_keys(conn: AsyncConnection, schema: str, made: Sequence[tuple[Unfilled, Mapping[str, Any]]]) -> None:
+    """Store for each entry what `filled_for_schedule` has made."""
+    given = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in made]
+    await rows(conn, schema, "store_schedule_keys", made=json.dumps(given))
 
 
 def _text(at: datetime | None) -> str | None:

@@ -74,16 +74,32 @@ select d.name, f.job, f.late_s, f.held
  cross join lateral {schema}.fire_ticks(d.name, d.revision, d.at, d.ticks, d.skipped, d.following) f
 
 
--- schedule_jobs: read the payload and the options of an entry's jobs, and what their handler declares.
-select s.payload::text, s.options, coalesce({schema}.declared_for(array[s.kind]) -> s.kind, '{}')
+-- unfilled_schedules: list encrypted entries whose keys are not filled as their handler declares them now. See
+-- keys_to_fill in functions/085_cron.sql.
+--
+-- Params   name: only this entry; null: all. after: only entries with a later name.
+select s.name, s.revision, s.payload::text, k.declared
   from {schema}.schedule s
- where s.name = %(name)s
+ cross join lateral {schema}.keys_to_fill(s.options || jsonb_build_object('kind', s.kind, 'payload', s.payload)) as k (declared)
+ where s.added_at is not null and s.name > %(after)s and (%(name)s::text is null or s.name = %(name)s::text)
+   and k.declared is not null and k.declared is distinct from s.options -> 'filled' -> 'from'
+ order by s.name
+ limit 100
 
 
--- store_schedule_keys: give the jobs of an entry these keys, unless the entry was changed since this revision.
+-- store_schedule_keys: store the filled keys of entries, unless they were changed since this revision.
+--
+-- Params   made: a JSON array of objects with name, revision, filled.
+-- Locks    these entries. It skips those that are locked.
+with free as materialized (
+    select s.name, m.filled
+      from jsonb_to_recordset(%(made)s::jsonb) as m (name text, revision bigint, filled jsonb)
+      join {schema}.schedule s on s.name = m.name and s.revision = m.revision
+       for no key update of s skip locked)
 update {schema}.schedule s
-   set options = s.options || %(keys)s::jsonb
- where s.name = %(name)s and s.revision = %(revision)s
+   set options = s.options || jsonb_build_object('filled', free.filled)
+  from free
+ where s.name = free.name
 returning s.name
 
 

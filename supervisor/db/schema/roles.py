@@ -333,6 +333,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "all_declared": (),
     "plan_schedule": _WORKER,
     "schedule_job": _WORKER,
+    "keys_to_fill": _WORKER,
     "fire_ticks": _WORKER,
     "fire_schedule": _WORKER,
     "check_timing": (),

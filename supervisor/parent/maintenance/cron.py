@@ -10,7 +10,8 @@ Always true: the database's clock decides whether an entry is due. The clock of 
 sleep. An entry may be paused, edited or retired at any moment, so only its row counts.
 
 An entry of a handler that no running supervisor has is not fired. If all supervisors were away and the handler was
-removed in the meantime, its entry is retired before it is due. Entries that an application has added always fire.
+removed in the meantime, its entry is retired before it is due. Entries that an application has added always fire,
+once this supervisor has stored the options of its handlers.
 
 There may be thousands of entries. A look reads only those that are due or new, and many of them share a statement. If
 that fails, each is sent by itself, so that one bad entry holds up no other.
@@ -21,17 +22,18 @@ Elsewhere: ticks (supervisor/model/cron.py); what the statements promise (db/sch
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Final
+from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import MOST_OPEN, REFUSED, Fired, NextDue, Open
+from supervisor.db.queries.schedules import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.metrics import bounded_label, metrics
 from supervisor.model.cron import CronEntry, Due, Timetable
-from supervisor.model.keys import filled, with_braces
+from supervisor.model.keys import filled_for_schedule
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import encryption
@@ -44,6 +46,7 @@ _LOOK_AT_REST_S: Final = 30.0
 _LEAST_S: Final = 0.002
 _AGAIN_S: Final = 0.02
 _TELL_AGAIN_S: Final = 600.0
+_FILL_S: Final = 30.0
 _TOGETHER: Final = 100  # so many entries share a statement
 _CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
@@ -53,7 +56,11 @@ log = get_logger("cron")
 class CronRunner:
     """Fires the entries for one supervisor."""
 
-    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff) -> None:
+    def __init__(
+        self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff, kinds_stored: asyncio.Event
+    ) -> None:
+        self._kinds_stored = kinds_stored
+        self._fill_at = 0.0
         self._link = link
         self._schema = settings.schema_
         self._renew_s = settings.renew_every_s
@@ -81,6 +88,7 @@ class CronRunner:
 
     async def run(self) -> None:
         """Look and fire until cancelled."""
+        await self._kinds_stored.wait()  # the jobs of added entries take their options from there
         while True:
             self._wait_s, self._without_entries = _LOOK_S, False
             await self._periodic.run(self._turn, "cron")
@@ -90,6 +98,8 @@ class CronRunner:
     async def _turn(self) -> None:
         if self._kinds and (self._entries or self._any) and time.monotonic() >= self._declare_at:
             await self._declare()
+        if encryption.keyring() is not None and time.monotonic() >= self._fill_at:
+            await self._periodic.run(self._fill_all_keys, "cron")
         found = await self._link.call(lambda conn: schedules_sql.open_entries(conn, self._schema))
         self._any = bool(found)
         self._without_entries = not (found or self._entries)
@@ -156,18 +166,26 @@ class CronRunner:
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
 
     async def _fill_keys(self, entry: Open) -> bool:
-        """Fill the keys that the handler has declared since the encrypted *entry* was added. False if there is none."""
-        found = await self._link.call(lambda conn: schedules_sql.jobs_of(conn, self._schema, entry))
-        if found is None:
+        """Fill the keys that the handler has changed since they were filled for *entry*. False if there is none."""
+        found = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
+        if not found:
             return False
-        payload, options, declared = found
-        unfilled = {name: key for name, key in with_braces(declared).items() if name not in options}
-        if not unfilled or not payload.startswith(encryption.START):
-            return False
-        keys = filled(unfilled, encryption.open_(payload), declared.get("arguments", {}))
-        await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, entry, keys))
+        made = [(one, _filled(one)) for one in found]
+        await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, made))
         self._look_in(_AGAIN_S)
         return True
+
+    async def _fill_all_keys(self) -> None:
+        """Do that for all entries, so that an operator can run them before their next tick."""
+        after = ""
+        while found := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
+            made = []
+            for one in found:
+                with suppress(InvalidJob, CannotDecrypt):  # its next tick stores and logs the reason
+                    made.append((one, _filled(one)))
+            await self._link.call(partial(schedules_sql.store_keys, schema=self._schema, made=made))
+            after = found[-1].name
+        self._fill_at = time.monotonic() + _FILL_S
 
     async def _fire(self, entries: Sequence[Open]) -> None:
         # Thousands of ticks may have been missed, so this does not run on the loop.
@@ -222,6 +240,11 @@ class CronRunner:
                 did="does not fire it",
                 remedy=remedy,
             )
+
+
+def _filled(entry: Unfilled) -> dict[str, Any]:
+    """The keys for the jobs of *entry*. Raises InvalidJob, CannotDecrypt."""
+    return filled_for_schedule(entry.declared, (), encryption.open_(entry.payload))
 
 
 def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:

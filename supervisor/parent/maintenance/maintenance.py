@@ -48,7 +48,7 @@ class Maintenance:
             apart=periodic.run,
         )
         self._gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
-        self._cron = CronRunner(links, settings, periodic=periodic, idle=idle)
+        self._cron = CronRunner(links, settings, periodic=periodic, idle=idle, kinds_stored=common.kinds.stored)
         self._vacuum = Vacuum(
             links,
             lambda: common.new_link("pg-supervisor vacuum", statement_timeout_s=TIMEOUT_S),

@@ -182,18 +182,38 @@ begin
 end
 $fn$;
 
+-- keys_to_fill: the keys that an encrypted job takes from its handler and that have braces, and under `arguments` those
+-- that they name; null if there are none. Internal.
+--
+-- The database cannot fill these. So the producer or a supervisor does, and stores {"from": this value, "keys": the
+-- filled keys} as `filled` in the options of the entry. They apply only while the handler declares the same.
+create or replace function {schema}.keys_to_fill(p_job jsonb) returns jsonb
+language sql stable as $fn$
+    select (select jsonb_object_agg(k, h.options -> k)
+              from unnest(array['unique_key', 'ordering_key', 'concurrency_key', 'rate_key', 'fair_key']) as k
+             where h.options ->> k like '%{%' and p_job ->> k is null)
+           || jsonb_build_object('arguments', coalesce(h.options -> 'arguments', '{}'))
+      from {schema}.handler h
+     where h.kind = p_job ->> 'kind' and p_job -> 'payload' ? 'key_id' and p_job -> 'payload' ->> 'encrypted' like 'gAAAAA%'
+$fn$;
+
 -- schedule_job: the job of an entry in the form for enqueue_many. Internal.
 --
 -- Params   p_headers: added to the headers of the entry. If an application has added the entry, the handler decides the
 --          options that the entry does not set.
 create or replace function {schema}.schedule_job(p_row {schema}.schedule, p_headers jsonb) returns jsonb
-language sql immutable as $fn$
-    select p_row.options || jsonb_build_object(
+language sql stable as $fn$
+    select (p_row.options - 'filled') || jsonb_build_object(
                'kind', p_row.kind, 'payload', p_row.payload,
                'headers', coalesce(p_row.options -> 'headers', '{}') || p_headers)
            || case when p_row.added_at is null then jsonb_build_object(
                'queue', p_row.queue, 'priority', p_row.priority, 'max_attempts', p_row.max_attempts,
-               'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key, 'as_given', true) else '{}' end
+               'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key, 'as_given', true)
+                   when not p_row.options ? 'filled' then '{}'
+                   when p_row.options -> 'filled' -> 'from' = {schema}.keys_to_fill(
+                            p_row.options || jsonb_build_object('kind', p_row.kind, 'payload', p_row.payload))
+                       then p_row.options -> 'filled' -> 'keys'
+                   else '{}' end
 $fn$;
 
 -- fire_ticks: add the jobs for an entry's due ticks and set the next tick, in one statement.
@@ -320,6 +340,13 @@ begin
     end if;
     return query select e.id, e.created from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(
         v_row, jsonb_build_object('schedule', v_row.name) || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
+exception when invalid_parameter_value then
+    if sqlerrm like '%cannot be filled from an encrypted payload%' then
+        raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
+            quote_literal(v_row.name), 'A service that can decrypt it does that within a minute, if its payload has their arguments'
+            using errcode = '22023', hint = 'start a service and try again, or add the schedule again';
+    end if;
+    raise;
 end
 $fn$;
 
@@ -414,6 +441,7 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
     v_problem text;
     v_new     boolean;
+    v_job     jsonb;
     o         record;
 begin
     if add_schedule.name is null or octet_length(add_schedule.name) not between 1 and 300 then
@@ -431,8 +459,9 @@ begin
             using errcode = '22023';
     end if;
     -- The job is checked as a tick will add it, so that a key that cannot be filled is refused now.
-    select x.* into o from jsonb_to_record({schema}.completed_one(
-        add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload), '')) as x (
+    -- Keys that need an encrypted payload are left to others (keys_to_fill).
+    v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
+    select x.* into o from jsonb_to_record({schema}.completed_one(v_job || coalesce({schema}.keys_to_fill(v_job), '{}'), '')) as x (
         queue text, priority integer, max_attempts integer, max_crashes integer, timeout float8, unique_key text, headers jsonb,
         ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text, rate_limit integer,
         rate_period float8, unique_for float8, unique_states text[], start_within float8, rate_cost integer,
@@ -451,8 +480,9 @@ begin
                                         options, added_at, plan_from)
     values (add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
             coalesce(o.queue, 'default'), coalesce(o.priority, 0), coalesce(o.max_attempts, 20), coalesce(o.max_crashes, 3),
-            add_schedule.options ->> 'unique_key', add_schedule.payload, jsonb_strip_nulls(add_schedule.options), clock_timestamp(),
-            clock_timestamp())
+            add_schedule.options ->> 'unique_key', add_schedule.payload,
+            add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null'),
+            clock_timestamp(), clock_timestamp())
         on conflict (name) do update
        set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
            priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
