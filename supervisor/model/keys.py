@@ -6,6 +6,7 @@
 
 Always true: the database and this module make the same key of the same arguments. A value is put in once, and braces in
 it mean nothing. Braces that name no argument stay as they are. A key that names an argument is filled or refused.
+Only in a fair_key, which cannot lose a job, braces that cannot be filled stay too, with a warning.
 
 Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (needs.py).
 """
@@ -16,6 +17,7 @@ import hashlib
 import inspect
 import json
 import re
+import warnings
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -32,7 +34,7 @@ Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
 """What is known of a handler's arguments, by name, as JSON. `default`: the value if the payload has none. `position`:
 the payload has the form {"args": [...], "kwargs": {...}}; this is the index in args, or None."""
 
-_BRACES: Final = re.compile(r"\{([^{}.\[!]+)([.\[!][^{} ]*)?\}")
+_BRACES: Final = re.compile(r"\{([^{}.\[!:]+)([.\[!:][^{} ]*)?\}")
 _DECLARED: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
 _KEPT_CHARACTERS: Final = 200  # of a key that is too long; a digest of all of it follows
 _FORWARDED: Final = "_supervisor_arguments"
@@ -118,16 +120,24 @@ def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Argumen
         name = found[1]
         if name not in arguments and name not in values:
             return found[0]
-        if found[2]:
-            raise InvalidJob(option, f"{found[0]} cannot be filled: braces must hold only the name of an argument")
         given = _given(name, values, arguments.get(name, {}))
-        if not given:
-            raise InvalidJob(option, f"{found[0]} cannot be filled: the payload lacks this argument")
-        if isinstance(given[0], list | dict):
-            raise InvalidJob(option, f"{found[0]} cannot be filled with a list or an object: give the job its own key")
-        return _text(given[0])
+        if found[2]:
+            problem = ": braces must hold only the name of an argument"
+        elif not given:
+            problem = ": the payload lacks this argument"
+        elif isinstance(given[0], list | dict):
+            problem = " with a list or an object: give the job its own key"
+        else:
+            return _text(given[0])
+        if option != "fair_key":
+            raise InvalidJob(option, f"{found[0]} cannot be filled{problem}")
+        said = f"fair_key: {found[0]} cannot be filled{problem}. Until then, such jobs share their turns"
+        warnings.warn(said, RuntimeWarning, stacklevel=1)
+        return found[0]
 
     made = _BRACES.sub(part, key)
+    if not made and option == "fair_key":
+        return key
     if not made:
         raise InvalidJob(option, f"{key} is empty with these arguments: put a fixed text before the braces")
     if len(data := made.encode()) > MAX_KEY_BYTES:

@@ -141,7 +141,9 @@ def test_on_conflict_counts_for_a_key_that_the_handler_declares(db: Database, sy
         ("k:{a}", "1.50e-7", "k:0.00000015"),
         ("k:{a}", "1e+22", f"k:{10**22}"),
         ("{{a}}{", "7", "{7}{"),
-        ('{b}:{}:{"a": 1}:{a:1}:{b.c}', "7", '{b}:{}:{"a": 1}:{a:1}:{b.c}'),
+        ('{b}:{}:{"a": 1}:{b:1}:{b.c}', "7", '{b}:{}:{"a": 1}:{b:1}:{b.c}'),
+        ("k:{a:05d}", "7", InvalidJob("unique_key", "only the name of an argument")),
+        ("k:{a!r}", "7", InvalidJob("unique_key", "only the name of an argument")),
         ("k:{a}", f'"{"é" * 600}"', f"k:{'é' * 198}#"),
         ("k:{a}", "[1]", InvalidJob("unique_key", "with a list or an object")),
         ("k:{a.id}", '{"id": 1}', InvalidJob("unique_key", "only the name of an argument")),
@@ -195,6 +197,27 @@ def test_an_encrypted_payload_whose_keys_nobody_has_filled_is_refused(db: Databa
     sealed = encryption.Keyring(Fernet.generate_key().decode()).seal('{"account": 1}')
     with pytest.raises(psycopg.errors.InvalidParameterValue, match="from an encrypted payload"):
         db.execute("select from supervisor.enqueue('keys.sync', %s::jsonb)", [sealed])
+
+
+@pytest.mark.parametrize("payload", ["{}", '{"tenant": [1]}', "encrypted"])
+def test_a_fair_key_that_cannot_be_filled_warns_and_refuses_no_job(db: Database, payload: str) -> None:
+    declare(db, {"mail": {"fair_key": "{tenant}", "arguments": {"tenant": {}}}})
+    if payload == "encrypted":  # as a producer of release 0.2.0 sends it
+        payload = encryption.Keyring(Fernet.generate_key().decode()).seal('{"tenant": 1}')
+    else:
+        with pytest.warns(RuntimeWarning, match="cannot be filled"):
+            assert filled({"fair_key": "{tenant}"}, payload, {"tenant": {}}) == {"fair_key": "{tenant}"}
+    conn = db.connect()
+    said: list[str] = []
+    conn.add_notice_handler(lambda notice: said.append(f"{notice.severity} {notice.message_primary}"))
+    conn.execute("select supervisor.enqueue('mail', %s::jsonb)", [payload])
+    conn.execute("select supervisor.enqueue_many(%s::jsonb)", [f'[{{"kind": "mail", "payload": {payload}}}]'])
+    assert [one.partition(" cannot")[0] for one in said] == [
+        "WARNING fair_key: {tenant}",
+        "WARNING job 1: fair_key: {tenant}",
+    ]
+    enqueue(conn, "mail", {"tenant": None})
+    assert db.rows("select fair_key from supervisor.jobs") == [("{tenant}",)] * 3
 
 
 def test_each_cron_entry_of_a_handler_has_its_own_keys() -> None:

@@ -72,14 +72,14 @@ async def test_events_fill_the_keys_of_their_jobs_before_they_are_encrypted(
 ) -> None:
     place = ground(nats, name)
     await place.open()
-    declared = {"fair_key": "t:{tenant}", "arguments": {"tenant": {}}}
+    declared = {"unique_key": "t:{tenant}", "arguments": {"tenant": {}}}
     db.execute("insert into supervisor.handler values ('k', %s)", [json.dumps(declared)])
     publish_many(db.connect(), [NewEvent(place.topic, payload) for payload in ({"tenant": 1}, {}, {"tenant": 2})])
     role("relay", outbox_url=place.url)
     key = Fernet.generate_key().decode()
     role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}", payload_keys=key)
     db.wait_for("select count(*)::int from supervisor.inbox", 3, 40)
-    jobs = db.rows("select fair_key, payload ? 'encrypted' from supervisor.job order by 1")
+    jobs = db.rows("select unique_key, payload ? 'encrypted' from supervisor.job order by 1")
     assert jobs == [("t:1", True), ("t:2", True)]
     assert "{tenant} cannot be filled" in db.value("select reason from supervisor.inbox_parked")
 

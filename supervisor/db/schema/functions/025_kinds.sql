@@ -75,7 +75,8 @@ $fn$;
 --          in supervisor/model/keys.py, which has the same rule. All names in the payload are arguments too.
 --          p_declared: whether the key is the handler's. If the payload is encrypted, the producer has filled the keys
 --          that it gives.
--- Raises   22023, if the key names an argument that is missing, or that cannot be part of a key.
+-- Raises   22023, if the key names an argument that is missing, or that cannot be part of a key. A fair_key only decides
+--          whose turn it is. So there such braces stay as they are, with a warning.
 create or replace function {schema}.filled_key(p_option text, p_key text, p_payload jsonb, p_arguments jsonb, p_declared boolean)
 returns text
 language plpgsql immutable as $fn$
@@ -92,7 +93,7 @@ begin
         return p_key;
     end if;
     for v_part in select m[1] from regexp_matches(p_key, '[{][^{}]+[}]|[^{]+|[{]', 'g') as m loop
-        v_name := regexp_match(v_part, '^[{]([^{}.[!]+)([.[!][^{} ]*)?[}]$');
+        v_name := regexp_match(v_part, '^[{]([^{}.[!:]+)([.[!:][^{} ]*)?[}]$');
         v_known := p_arguments -> v_name[1];
         if v_known is not null or not v_sealed and p_payload ? v_name[1] then
             v_value := coalesce(
@@ -102,18 +103,23 @@ begin
                 v_known -> 'default');
             v_problem := case
                 when v_name[2] is not null then ': braces must hold only the name of an argument'
-                when v_sealed then ' from an encrypted payload: give the job its own key, or add it again with this release'
+                when v_sealed then ' from an encrypted payload: upgrade its producer to this release, or give the job its own key'
                 when v_value is null then ': the payload lacks this argument'
                 when jsonb_typeof(v_value) in ('array', 'object') then ' with a list or an object: give the job its own key' end;
-            if v_problem is not null then
+            if v_problem is null then
+                v_part := case when jsonb_typeof(v_value) = 'number' then trim_scale(v_value::numeric)::text
+                               else coalesce(v_value #>> '{}', '') end;
+            elsif p_option like '%fair_key' then
+                raise warning '%: % cannot be filled%. Until then, such jobs share their turns', p_option, v_part, v_problem;
+            else
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023';
             end if;
-            v_part := case when jsonb_typeof(v_value) = 'number' then trim_scale(v_value::numeric)::text
-                           else coalesce(v_value #>> '{}', '') end;
         end if;
         v_made := v_made || v_part;
     end loop;
-    if v_made = '' then
+    if v_made = '' and p_option like '%fair_key' then
+        return p_key;
+    elsif v_made = '' then
         raise exception '%: % is empty with these arguments: put a fixed text before the braces', p_option, p_key using errcode = '22023';
     end if;
     if octet_length(v_made) > 1024 and v_made <> p_key then
