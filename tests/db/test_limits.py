@@ -10,7 +10,7 @@ import pytest
 
 from supervisor import enqueue, signal
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
+from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES, check_name
 from supervisor.model.steps import MAX_STEP_BYTES
 from supervisor.runtime import encryption
 from supervisor.schedules import MAX_PAYLOAD_BYTES as MAX_SCHEDULE_BYTES
@@ -38,6 +38,7 @@ NUMBERS = {
     "enqueue('k', delay => %s * interval '1 day')": 3660,
     "enqueue_many(jsonb_build_array(jsonb_build_object('kind', 'k', 'delay', %s * 86400.0)))": 3660,
     """enqueue_batch('[{"kind": "k"}]', jsonb_build_object('kind', 'k', 'delay', %s * 86400.0))""": 3660,
+    "reschedule_job('{1}', p_delay => %s * interval '1 day')": 3660,
     "close_need('n', '1 h', repeat('x', %s))": 200,
     "first_seen(repeat('x', %s), 'e')": 128,
     "first_seen('c', repeat('x', %s))": 512,
@@ -83,3 +84,52 @@ def test_sql_takes_what_python_takes_however_it_is_written_or_encrypted(
     monkeypatch.setattr(encryption, "_is_read", True)
     signal(conn, "s", b85encode(Random(1).randbytes(MAX_STEP_BYTES)).decode()[: MAX_STEP_BYTES - 2])
     assert db.value("select octet_length(value::text) from supervisor.signal") > MAX_STEP_BYTES
+
+
+@pytest.mark.parametrize("character", ["é", "€", "😀", "\\u00e9", "\x01"])
+def test_an_escape_counts_as_python_would_write_it(db: Database, character: str) -> None:
+    count, rest = divmod(MAX_STEP_BYTES - 4, len(json.dumps(character, ensure_ascii=False).encode()) - 2)
+    fits, call = character * count + "x" * rest, "signal('s', %s::json)"
+    assert refusal(db, call, json.dumps([fits], indent=2)) is None
+    assert f"is {MAX_STEP_BYTES + 1} bytes" in str(refusal(db, call, json.dumps([fits + "x"], indent=2)))
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "enqueue(%s)",
+        "enqueue('k', queue => %s)",
+        "enqueue_many(jsonb_build_array('{\"kind\": \"k\"}'::jsonb, jsonb_build_object('kind', %s::text)))",
+        "enqueue_batch('[]', jsonb_build_object('kind', 'k', 'queue', %s::text))",
+        "add_schedule('s', %s, '0 8 * * *')",
+        "publish(%s)",
+        "close_need(%s)",
+    ],
+)
+def test_sql_refuses_the_names_that_python_refuses(db: Database, call: str) -> None:
+    for name in ("a b", "größe…", "a\n", "a\x1bb", "a\x7f", "a\x9bb", "a\u2028b", " a", "a\xa0", "a\u3000"):
+        try:
+            check_name("name", name)
+        except InvalidJob as error:
+            assert error.reason in str(refusal(db, call, name)), name  # noqa: PT017
+        else:
+            assert refusal(db, call, name) is None
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        """enqueue_many(jsonb_build_array('{"kind": "k"}'::jsonb, '{"kind": "k"}' || %s::jsonb))""",
+        """enqueue_batch('[]', '{"kind": "k"}' || %s::jsonb)""",
+        "add_schedule('s', 'k', '0 8 * * *', options => %s::jsonb)",
+    ],
+)
+def test_an_option_in_json_is_named_if_it_is_unknown_or_has_the_wrong_type(db: Database, call: str) -> None:
+    for name, value in {"priority": "high", "max_attempts": 2**40, "timeout": [], "unique_states": "done"}.items():
+        assert f"{name}: " in str(refusal(db, call, json.dumps({name: value})))
+    conn = db.connect()
+    said: list[str | None] = []
+    conn.add_notice_handler(lambda notice: said.append(notice.message_primary))
+    for options in ('{"priority": 1, "unique_key": "u"}', '{"priorty": 1}'):
+        conn.execute(f"select supervisor.{call}".encode(), [options])
+    assert said == ["these are no options of a job, and are ignored: 'priorty'"]

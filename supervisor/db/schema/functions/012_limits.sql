@@ -6,7 +6,7 @@
 -- size_problem: describe a JSON text that has more than p_most bytes; null if it has not. Internal.
 --
 -- Python measures its own compact text. So the spaces and the zeros that jsonb adds do not count, and neither does the
--- third that encryption adds.
+-- third that encryption adds. An escape counts as the UTF-8 of its character, and indentation does not count.
 create or replace function {schema}.size_problem(p_field text, p_text text, p_most integer) returns text
 language plpgsql immutable as $fn$
 declare
@@ -17,6 +17,12 @@ begin
     elsif left(p_text, 50) ~ ('^' || {encrypted_start}) then
         v_bytes := (v_bytes - 200) * 3 / 4;
     else
+        p_text := replace(replace(regexp_replace(p_text, E'[\n\r\t][\n\r\t ]*', '', 'g'), E'\\\\', '..'), E'\\/', '/');
+        if strpos(p_text, E'\\u') > 0 then
+            p_text := regexp_replace(p_text, E'\\\\u00[2-7].', '.', 'g');
+            p_text := regexp_replace(p_text, E'\\\\u(00[89a-f].|0[1-7]..|d[89a-f]..)', '..', 'gi');
+            p_text := regexp_replace(p_text, E'\\\\u(?!00)....', '...', 'g');
+        end if;
         v_bytes := octet_length(regexp_replace(replace(replace(p_text, ', ', ','), '": ', '":'), '0[.]0000+', '0', 'g'));
     end if;
     return case when v_bytes > p_most
@@ -34,6 +40,64 @@ language sql stable as $fn$
         when p_value @? {too_deep} then p_field || ' is nested deeper than {max_depth} levels'
         else {schema}.size_problem(p_field, p_value::text, p_most)
     end
+$fn$;
+
+-- name_problem: describe a name that is not one line without spaces around it; null if it is. Internal.
+--
+-- In another encoding than UTF-8, only the characters of ASCII are known.
+create or replace function {schema}.name_problem(p_field text, p_name text) returns text
+language plpgsql stable as $fn$
+begin
+    return case
+        when p_name collate "C" !~ '[^!-~]' then null
+        when p_name collate "C" ~ case when getdatabaseencoding() = 'UTF8' then E'[\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]'
+                                       else E'[\\u0001-\\u001f\\u007f]' end
+            then p_field || ' must not hold control characters or line breaks'
+        when (left(p_name, 1) || right(p_name, 1)) collate "C"
+             ~ case when getdatabaseencoding() = 'UTF8' then E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]' else ' ' end
+            then p_field || ' must not begin or end with a space'
+    end;
+end
+$fn$;
+
+-- type_problem: name the first option of a job in JSON whose value cannot be read as its type; null if there is none.
+-- Internal, for a caller whose own reading has failed.
+create or replace function {schema}.type_problem(p_job jsonb) returns text
+language plpgsql stable as $fn$
+declare
+    v_key text;
+begin
+    for v_key in select jsonb_object_keys(p_job) loop
+        perform from jsonb_to_record(jsonb_build_object(v_key, p_job -> v_key)) as x (
+            priority integer, run_at timestamptz, delay float8, max_attempts integer, max_crashes integer, timeout float8,
+            concurrency_limit integer, rate_limit integer, rate_period float8, after bigint[], unique_for float8,
+            unique_states text[], start_within float8, rate_cost integer, fair_weight integer);
+    end loop;
+    return null;
+exception when data_exception then
+    return v_key || ': ' || sqlerrm;
+end
+$fn$;
+
+-- warn_of_unknown: warn of the names in a JSON array of jobs that are no options. Internal.
+--
+-- They are not refused: earlier releases have ignored them, and a later one may know them.
+create or replace function {schema}.warn_of_unknown(p_jobs jsonb) returns void
+language plpgsql as $fn$
+declare
+    v_names text := (
+        select string_agg(distinct quote_literal(k), ', ')
+          from jsonb_array_elements(p_jobs) as e (job)
+         cross join lateral jsonb_object_keys(e.job - array[
+               'kind', 'payload', 'queue', 'priority', 'run_at', 'delay', 'max_attempts', 'max_crashes', 'timeout', 'headers',
+               'on_conflict', 'as_given', 'unique_key', 'ordering_key', 'on_dead', 'concurrency_key', 'concurrency_limit', 'rate_key',
+               'rate_limit', 'rate_period', 'after', 'after_failed', 'unique_for', 'unique_states', 'start_within', 'rate_cost',
+               'fair_key', 'fair_weight']) as k);
+begin
+    if v_names is not null then
+        raise warning 'these are no options of a job, and are ignored: %', left(v_names, 500);
+    end if;
+end
 $fn$;
 
 -- delay_problem: describe a delay that is too long; null if it is not. Internal; PostgreSQL inlines it.

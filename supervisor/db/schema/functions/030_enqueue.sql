@@ -510,6 +510,7 @@ begin
            = '{skip,hold,object,object}'
        and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
        and 128 >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
+       and (enqueue.kind || enqueue.queue) collate "C" !~ E'[\\u0001- \\u007f-\\u00a0\\u1680\\u2000-\\u205f\\u3000]'
        and 32767 >= greatest(enqueue.max_attempts, enqueue.max_crashes)
        and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
        and enqueue.priority between -100 and 100 then
@@ -527,7 +528,8 @@ begin
         enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at,
         enqueue.run_at is not null and enqueue.delay is not null, enqueue.max_attempts, enqueue.max_crashes,
         extract(epoch from enqueue.timeout)::float8, enqueue.unique_key, enqueue.on_conflict, enqueue.headers);
-    v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
+    v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8),
+                          {schema}.name_problem('kind', enqueue.kind), {schema}.name_problem('queue', enqueue.queue));
     v_more := num_nonnulls(
         enqueue.ordering_key, nullif(enqueue.on_dead, 'next'), enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key,
         enqueue.rate_limit, enqueue.rate_period, enqueue.after, nullif(enqueue.after_failed, 'hold'), enqueue.unique_for,
@@ -622,13 +624,15 @@ create or replace function {schema}.enqueue_many(jobs jsonb) returns table (ord 
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
+    c_plain      constant text[] := '{kind,payload,queue,priority,run_at,delay,max_attempts,max_crashes,timeout,headers,on_conflict,as_given}';
     -- Elements with one of these options need more checks. The others do not pay for them.
     c_more       constant text[] := array['ordering_key', 'on_dead', 'concurrency_key', 'concurrency_limit', 'rate_key', 'rate_limit',
                                           'rate_period', 'after', 'after_failed', 'unique_for', 'unique_states', 'start_within',
                                           'rate_cost', 'fair_key', 'fair_weight'];
     v_now        timestamptz := clock_timestamp();
     v_problem    text;
-    v_more       boolean;
+    v_plain      boolean;
+    v_more       boolean := false;
     v_after      bigint[];
     v_ids        bigint[];
     v_gates      {schema}.gated[];
@@ -657,22 +661,62 @@ begin
      order by e.ordinality limit 1;
     if v_problem is null then
         enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
-        select format('job %s: %s', p.ord, p.problem) into v_problem from (
-            select e.ordinality as ord,
-                   coalesce({schema}.problem(
-                       x.kind, coalesce(e.value -> 'payload', '{}'), x.queue, x.priority,
-                       coalesce(x.run_at, v_now + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
-                       x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
-                       coalesce(e.value -> 'headers', '{}')), {schema}.delay_problem(x.delay)) as problem
-              from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
-             cross join lateral jsonb_to_record(e.value) as x (
-                   kind text, queue text, priority integer, run_at timestamptz, delay float8, max_attempts integer,
-                   max_crashes integer, timeout float8, unique_key text, on_conflict text)) p
-         where p.problem is not null
-         order by p.ord limit 1;
+        -- Names are few, so each is checked once.
+        select 'job ' || n.ord || ': ' || n.problem, n.plain into v_problem, v_plain
+          from (select min(e.ordinality) as ord,
+                       coalesce({schema}.name_problem('kind', e.value ->> 'kind'), {schema}.name_problem('queue', e.value ->> 'queue')) as problem,
+                       bool_and(bool_and(e.value - c_plain = '{}')) over () as plain
+                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+                 group by e.value ->> 'kind', e.value ->> 'queue') n
+         order by n.problem is null, n.ord limit 1;
+        if not v_plain then
+            perform {schema}.warn_of_unknown(enqueue_many.jobs);
+            v_more := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_more);
+        end if;
     end if;
-    if v_problem is null
-       and not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| (c_more || 'unique_key'::text)) then
+    begin
+        if v_problem is null then
+            select format('job %s: %s', p.ord, p.problem) into v_problem from (
+                select e.ordinality as ord,
+                       coalesce({schema}.problem(
+                           x.kind, coalesce(e.value -> 'payload', '{}'), x.queue, x.priority,
+                           coalesce(x.run_at, v_now + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
+                           x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
+                           coalesce(e.value -> 'headers', '{}')), {schema}.delay_problem(x.delay)) as problem
+                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+                 cross join lateral jsonb_to_record(e.value) as x (
+                       kind text, queue text, priority integer, run_at timestamptz, delay float8, max_attempts integer,
+                       max_crashes integer, timeout float8, unique_key text, on_conflict text)) p
+             where p.problem is not null
+             order by p.ord limit 1;
+        end if;
+        if v_problem is null and v_more then
+            select format('job %s: %s', p.ord, p.problem) into v_problem from (
+                select e.ordinality as ord,
+                       {schema}.options_problem(
+                           x.unique_key, x.ordering_key, x.on_dead, x.concurrency_key, x.concurrency_limit, x.rate_key, x.rate_limit,
+                           x.rate_period, x.after, x.after_failed, x.unique_for, x.unique_states, x.start_within, x.rate_cost,
+                           x.fair_key, x.fair_weight) as problem
+                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+                 cross join lateral jsonb_to_record(e.value) as x (
+                       unique_key text, ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text,
+                       rate_limit integer, rate_period float8, after bigint[], after_failed text, unique_for float8, unique_states text[],
+                       start_within float8, rate_cost integer, fair_key text, fair_weight integer)
+                 where e.value ?| c_more) p
+             where p.problem is not null
+             order by p.ord limit 1;
+        end if;
+    exception when data_exception then  -- the block writes nothing, so it takes no transaction id
+        select 'job ' || e.ord || ': ' || t.problem into v_problem
+          from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (job, ord)
+         cross join lateral {schema}.type_problem(e.job) as t (problem)
+         where t.problem is not null
+         order by e.ord limit 1;
+        if v_problem is null then
+            raise;
+        end if;
+    end;
+    if v_problem is null and v_plain then
         -- All jobs are plain rows. So one statement adds them, and its trigger sends the wake-ups.
         return query
         with added as (
@@ -685,29 +729,12 @@ begin
         select (row_number() over (order by a.id))::integer, a.id, true from added a;
         return;
     end if;
-    v_more := v_problem is null and exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_more);
-    if v_more then
-        select format('job %s: %s', p.ord, p.problem) into v_problem from (
-            select e.ordinality as ord,
-                   {schema}.options_problem(
-                       x.unique_key, x.ordering_key, x.on_dead, x.concurrency_key, x.concurrency_limit, x.rate_key, x.rate_limit,
-                       x.rate_period, x.after, x.after_failed, x.unique_for, x.unique_states, x.start_within, x.rate_cost,
-                       x.fair_key, x.fair_weight) as problem
-              from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
-             cross join lateral jsonb_to_record(e.value) as x (
-                   unique_key text, ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text,
-                   rate_limit integer, rate_period float8, after bigint[], after_failed text, unique_for float8, unique_states text[],
-                   start_within float8, rate_cost integer, fair_key text, fair_weight integer)
-             where e.value ?| c_more) p
-         where p.problem is not null
-         order by p.ord limit 1;
-        if v_problem is null then
-            select array_agg(distinct a.id) into v_after
-              from jsonb_array_elements(enqueue_many.jobs) as e (value)
-             cross join lateral jsonb_to_record(e.value) as x (after bigint[])
-             cross join lateral unnest(x.after) as a (id);
-            v_problem := case when v_after is not null then {schema}.parents_problem(v_after) end;
-        end if;
+    if v_problem is null and v_more then
+        select array_agg(distinct a.id) into v_after
+          from jsonb_array_elements(enqueue_many.jobs) as e (value)
+         cross join lateral jsonb_to_record(e.value) as x (after bigint[])
+         cross join lateral unnest(x.after) as a (id);
+        v_problem := case when v_after is not null then {schema}.parents_problem(v_after) end;
     end if;
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
@@ -860,6 +887,11 @@ begin
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
     end if;
     enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
+    perform {schema}.warn_of_unknown(jsonb_build_array(enqueue_batch.callback));
+    v_problem := {schema}.type_problem(enqueue_batch.callback);
+    if v_problem is not null then
+        raise exception 'callback: %', v_problem using errcode = '22023';
+    end if;
     select x.* into c
       from jsonb_to_record(enqueue_batch.callback) as x (
            kind text, queue text, priority integer, run_at timestamptz, delay float8,
@@ -872,7 +904,7 @@ begin
         {schema}.problem(c.kind, coalesce(enqueue_batch.callback -> 'payload', '{}'), c.queue, c.priority, v_run_at,
                          c.run_at is not null and c.delay is not null, c.max_attempts, c.max_crashes, c.timeout, c.unique_key,
                          coalesce(c.on_conflict, 'skip'), coalesce(enqueue_batch.callback -> 'headers', '{}')),
-        {schema}.delay_problem(c.delay),
+        {schema}.delay_problem(c.delay), {schema}.name_problem('kind', c.kind), {schema}.name_problem('queue', c.queue),
         {schema}.options_problem(c.unique_key, c.ordering_key, c.on_dead, c.concurrency_key, c.concurrency_limit, c.rate_key,
                                  c.rate_limit, c.rate_period, c.after, c.after_failed, c.unique_for, c.unique_states, c.start_within,
                                  c.rate_cost, c.fair_key, c.fair_weight),

@@ -161,6 +161,9 @@ begin
     if p_at is not null and p_delay is not null then
         raise exception 'give a point in time or a delay, not both' using errcode = '22023';
     end if;
+    if {schema}.delay_problem(extract(epoch from p_delay)::float8) is not null then
+        raise exception '%', {schema}.delay_problem(extract(epoch from p_delay)::float8) using errcode = '22023';
+    end if;
     if v_at > {schema}.parked_at() then
         raise exception 'run_at must be before the year 10000' using errcode = '22023';
     end if;

@@ -458,6 +458,11 @@ begin
         raise exception 'options must not have run_at, delay, after, after_failed, kind, payload or on_conflict'
             using errcode = '22023';
     end if;
+    perform {schema}.warn_of_unknown(jsonb_build_array(add_schedule.options - 'filled'));
+    v_problem := {schema}.type_problem(add_schedule.options);
+    if v_problem is not null then
+        raise exception '%', v_problem using errcode = '22023';
+    end if;
     -- The job is checked as a tick will add it, so that a key that cannot be filled is refused now.
     -- Keys that need an encrypted payload are left to others (keys_to_fill).
     v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
@@ -472,6 +477,7 @@ begin
         {schema}.options_problem(o.unique_key, o.ordering_key, o.on_dead, o.concurrency_key, o.concurrency_limit, o.rate_key,
                                  o.rate_limit, o.rate_period, null, null, o.unique_for, o.unique_states, o.start_within,
                                  o.rate_cost, o.fair_key, o.fair_weight),
+        {schema}.name_problem('kind', add_schedule.kind), {schema}.name_problem('queue', o.queue),
         {schema}.size_problem('payload', add_schedule.payload::text, 16384));
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';

@@ -18,7 +18,7 @@ language sql stable as $fn$
                 when sum(octet_length(h.key) + octet_length(h.value)) > 65536
                     then 'headers must be at most 65536 bytes long, not ' || sum(octet_length(h.key) + octet_length(h.value))
             end from jsonb_each_text(p_headers) as h)
-    end, {schema}.json_problem('payload', p_payload, {max_payload_bytes}))
+    end, {schema}.name_problem('topic', p_topic), {schema}.json_problem('payload', p_payload, {max_payload_bytes}))
 $fn$;
 
 -- publish: add one event in the caller's transaction. Programs in every language can call it.
