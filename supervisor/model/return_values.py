@@ -66,10 +66,19 @@ class Returned:
             return None
         return "null" if not isinstance(value, int) else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
 
-    def encode(self, value: object, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
-        """Return *value* as JSON text. The options are those of `encode_value`. Raises Unstorable."""
+    def encode(
+        self, value: object, *, field: str, max_bytes: int, nul: bool = False, by_name: bool = False
+    ) -> JsonText:
+        """Return *value* as JSON text. Raises Unstorable.
+
+        Args:
+            field, max_bytes, nul: As for `encode_value`.
+            by_name: Write models without their aliases and computed fields.
+        """
         try:
-            plain = self._adapter.dump_python(value, mode="json", by_alias=True, warnings="error")
+            plain = self._adapter.dump_python(
+                value, mode="json", by_alias=not by_name, round_trip=by_name, warnings="error"
+            )
         except PydanticSerializationError as error:
             raise Unstorable(
                 f"a {type(value).__name__} does not fit its return type: {_first(error, quoted=True)}"
@@ -84,7 +93,7 @@ class Returned:
     def decode(self, text: str) -> Any:
         """Return the value that was stored as *text*. Raises Unstorable if it no longer fits the annotation."""
         try:
-            return self._adapter.validate_json(text, by_alias=True)
+            return self._adapter.validate_json(text, by_alias=True, by_name=True)
         except ValidationError as error:
             first = error.errors(include_url=False, include_input=False, include_context=False)[0]
             path = "".join(f".{part}" for part in first["loc"])

@@ -13,7 +13,7 @@ pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-def handed_over(stage, function, *steps):
+def handed_over(stage, function, *steps, ended="null"):
     """Run *function* for a job whose *steps* (name, number, kind, value or error) that release has stored."""
 
     async def order(job: Job):
@@ -31,6 +31,7 @@ def handed_over(stage, function, *steps):
                 *(("begun", None, 1, f"ValueError: {value}") if failed else ("done", json.dumps(value), 0, None)),
             ],
         )
+    conn.execute(f"update supervisor.step set ended_at = {ended}")
     conn.execute("update supervisor.job set run_at = now()")
     return stage.go().finish()
 
@@ -97,3 +98,34 @@ def test_a_transaction_that_was_rolled_back_before_one_that_committed_stops_the_
 
     assert "rolled back" in handed_over(stage, order, ("debit", 2, "transaction", None)).error("step")
     assert stage.effects == []
+
+
+def test_steps_side_by_side_end_in_the_order_of_their_stored_times(stage):
+    async def order(job):
+        tasks = [asyncio.create_task(job.step(name, stage.do, name)) for name in ("slow", "fast")]
+        return [await one for one in asyncio.as_completed(tasks)]
+
+    steps = ("slow", 1, "step", "slow"), ("fast", 1, "step", "fast")
+    assert handed_over(stage, order, *steps, ended="now() - place * interval '1 s'").result == ["fast", "slow"]
+
+
+def test_a_step_under_a_time_limit_that_the_job_went_on_without_stops_it(stage):
+    async def order(job):
+        try:
+            await asyncio.wait_for(job.step("primary", stage.do, "primary"), 60)
+        except TimeoutError:
+            await job.step("fallback", stage.do, "fallback")
+
+    assert "time limit" in handed_over(stage, order, ("fallback", 1, "step", None)).error("step")
+    assert stage.effects == []
+
+
+def test_a_block_that_has_counted_stops_the_job(stage):
+    async def order(job):
+        count = 0
+        async with job.step_transaction("save") as conn:
+            await conn.execute("select")
+            count += 1
+        return count
+
+    assert "has changed 'count'" in handed_over(stage, order, ("save", 1, "transaction", None)).error("step")

@@ -3,6 +3,7 @@
 import asyncio
 import csv
 import dataclasses
+import functools
 import itertools
 import queue
 import threading
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from datetime import UTC, datetime
 
 import pytest
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field
 
 from supervisor import Job, NewJob, handler
 from tests.db.shared import shares_db
@@ -190,3 +191,122 @@ def test_a_value_comes_back_as_it_was_or_stops_the_job(stage, payment, total, sa
     else:
         assert said in stage.error("step")
         assert "hunter2" not in stage.error("step")
+
+
+def test_a_model_that_writes_other_fields_than_it_reads_comes_back_whole(stage):
+    def find() -> Customer:
+        return Customer(user_id=7, mail="ann")
+
+    def order(job: Job):
+        customer = job.step("find", find)
+        job.sleep("rest", DAY)
+        return customer == find()
+
+    assert stage.play(order).result is True
+
+
+class Customer(BaseModel):
+    model_config = ConfigDict(extra="forbid")
+    user_id: int = Field(0, serialization_alias="userId")
+    email: str = Field(validation_alias="mail")
+
+    @computed_field
+    def greeting(self) -> str:
+        return f"dear {self.email}"
+
+
+def test_a_cached_property_that_a_block_reads_is_no_change(stage):
+    class Order:
+        @functools.cached_property
+        def total(self):
+            return 7
+
+    def order(job: Job):
+        one = Order()
+        with job.step_transaction("book") as conn:
+            conn.execute("select")
+            stage.do(one.total)
+        job.sleep("rest", DAY)
+        return one.total
+
+    assert stage.play(order).result == 7
+
+
+def deployed(stage):
+    """Let the job go on as if its code had changed."""
+    stage.conn.execute(r"update supervisor.step set origin = regexp_replace(origin, '^(\S+ \S+) \S+', '\1 x')")
+    return stage.signal("go").finish()
+
+
+@pytest.mark.parametrize("change", ["none", "removed", "added before", "step before"])
+def test_after_a_deploy_a_time_limit_that_has_fired_hits_no_other_block(stage, change):
+    async def order(job: Job):
+        now = turned(job, "none", change)
+        if now == "added before":
+            async with asyncio.timeout(300):
+                await job.step("check", stage.do, "check")
+        if now == "step before":
+            await job.sleep("pause", 0)
+        if now != "removed":
+            try:
+                async with asyncio.timeout(0.2):
+                    await job.step("primary", asyncio.sleep, turned(job, 60, 0))
+            except TimeoutError:
+                await job.step("fallback", stage.do, "fallback")
+        async with asyncio.timeout(3600):
+            await job.wait_for("go")
+
+    deployed(stage.start(order))
+    assert stage.effects == ["fallback"]
+    assert stage.done() if change == "none" else "the code was changed" in stage.error("step")
+
+
+def test_a_deploy_that_adds_a_block_before_another_of_its_name_stops_the_job(stage):
+    def order(job: Job):
+        if job.token > 1:
+            with job.step_transaction("save") as conn:
+                conn.execute("select")
+                stage.do("new")
+        with job.step_transaction("save") as conn:
+            conn.execute("select")
+            stage.do("old")
+        job.wait_for("go")
+
+    assert "another order" in deployed(stage.start(order)).error("step")
+    assert stage.effects == ["old"]
+
+
+def test_a_transaction_does_not_end_the_job_beside_a_branch_that_the_handler_waits_for(stage):
+    async def order(job: Job):
+        async def later():
+            await job.sleep("rest", DAY)
+            await job.step("ship", stage.do, "ship")
+
+        async def close():
+            async with job.transaction() as conn:
+                await conn.execute("select")
+
+        await asyncio.gather(later(), close())
+
+    assert "would end the job" in stage.play(order).error("step")
+
+
+def test_a_thread_that_waits_at_a_queue_again_in_finally_lets_the_job_leave(stage):
+    def order(job: Job):
+        items = queue.Queue(1)
+
+        def ship():
+            while (item := items.get()) is not None:
+                job.step("ship", stage.do, item)
+                if item == 0:
+                    job.sleep("rest", DAY)
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(ship)
+            try:
+                for item in range(4):
+                    items.put(item)
+            finally:
+                items.put(None)
+
+    assert stage.play(order).done() == list("0123")

@@ -39,6 +39,7 @@ from supervisor import (
     on_error,
     on_worker_start,
     on_worker_stop,
+    outlive,
     publish,
     publish_many,
     release_order,
@@ -204,3 +205,8 @@ async def tests(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_enqueued(sync, send, {"user_id": 7}, count=1)
     assert_type(drain(sync), list[Ran])
     assert_type(await drain(aio, ahead=60), list[Ran])
+
+
+def start_a_server() -> None:
+    with outlive("run"):
+        print("started")

@@ -164,7 +164,7 @@ class Timer(Call):
     _source_traceback = None  # asyncio's call_later reads it
 
     def __init__(self, branch: Branch, due: float, for_s: float, fire: Callable[[], Any], context: Context) -> None:
-        super().__init__(branch, TIMER, "sleep")
+        super().__init__(branch, TIMER, "sleep", f"{NO_DIGEST}{for_s:.2g}")
         self.due = due
         self.for_s = for_s
         self.receiver = branch

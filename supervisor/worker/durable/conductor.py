@@ -29,6 +29,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS
 from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
@@ -351,6 +352,8 @@ class Conductor:
                 return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
+            elif isinstance(call, Timer):
+                self.journal.check_timer(call, pending.dropped)
             return await self.hand(call)
         return await (self.onward.act() if self.journal.wanted is None else self._stuck.act())
 
@@ -365,6 +368,9 @@ class Conductor:
         self.unwinding.let_pass(self.tree.others)
         if self.closing:
             self.halt(Closed())
+        elif self.loaded and self.waits.open and self.patience.all_rest():  # the handler waits for such a branch
+            name = next(iter(self.waits.open)).name
+            self.halt(InvalidStep(self.run.job.kind, name, "job.transaction() has ended the job before it"))
         return self.halted is not None
 
     async def _wind_down(self, why: BaseException) -> bool:
@@ -467,3 +473,7 @@ class Conductor:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         self.journal.begin(call)
+        if self.journal.has_numbered_left and any(one.branch in upwards(call.receiver) for one in self.waits.timers):
+            raise Unsure(
+                call.stored, "release 0.2.0 went on without it, and has not stored whether its time limit fired"
+            )

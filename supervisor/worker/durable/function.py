@@ -121,10 +121,10 @@ class StepFunction:
         call, ran_s = self.call, time.monotonic() - began
         try:
             if (text := self.form.as_it_is(value)) is None:
-                text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True)
-                given, value = value, self.form.decode(text)
-                if not call.in_series and (loss := first_loss(given, value)) is not None:
-                    raise Unstorable(loss)
+                try:
+                    text, value = self._stored(value, by_name=False)
+                except Unstorable:  # a model may write other fields than it reads
+                    text, value = self._stored(value, by_name=True)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"
             call.ends("begun", None, ran_s, reason)
@@ -132,6 +132,14 @@ class StepFunction:
             raise call.unanswered(self.steps.run.job, reason) from error
         call.ends("done", text, ran_s)
         return value
+
+    def _stored(self, value: object, *, by_name: bool) -> tuple[str, Any]:
+        """The text of *value*, and what is read back from it. Raises Unstorable."""
+        text = self.form.encode(value, field="its value", max_bytes=self.call.max_bytes, nul=True, by_name=by_name)
+        read = self.form.decode(text)
+        if not self.call.in_series and (loss := first_loss(value, read)) is not None:
+            raise Unstorable(loss)
+        return text, read
 
     def _failed(self, error: BaseException, began: float, *, finding: bool) -> Procedure:
         call, conductor = self.call, self.steps.conductor

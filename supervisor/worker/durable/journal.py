@@ -84,7 +84,7 @@ class Journal:
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self.out_of_turn = False
         """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
-        self._due: list[tuple[int, int, Call]] = []
+        self._due: list[tuple[float, int, int, Call]] = []
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
         self._displacing: set[tuple[str, str]] = set()
 
@@ -96,7 +96,27 @@ class Journal:
         if self._numbered is not None and self._numbered.count(call) and entry is None:
             numbered = self._numbered.claim(call)
             return numbered is not None and self._give(call, numbered)
-        return entry is not None and entry.open and entry.origin.digest == call.digest and self._take(call, entry)
+        fits = entry is not None and entry.open and (entry.origin.digest == call.digest or call.name == TIMER)
+        return entry is not None and fits and self._take(call, entry)
+
+    def check_timer(self, timer: Call, dropped: list[Call]) -> None:
+        """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
+
+        Args:
+            dropped: The calls that the handler has cancelled in earlier runs, and waits for now.
+        """
+        origin = Origin.read(timer.stored.origin or FORGOTTEN)
+        if origin.code == self._code or any(timer.branch in upwards(call.receiver) for call in dropped):
+            return
+        if origin.digest != timer.digest or timer.branch.call is not None:
+            raise Unsure(
+                timer.stored, "a time limit has fired before the code was changed, and it is unknown which one"
+            )
+
+    @property
+    def has_numbered_left(self) -> bool:
+        """Whether release 0.2.0 has stored steps that this run has not come to."""
+        return self._numbered is not None and self._numbered.has_left
 
     def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
         """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""
@@ -135,7 +155,7 @@ class Journal:
         if _tells(origin.digest) and any(one.name == entry.step.name and one.digest == origin.digest for one in loose):
             return None
         used = {name for branch in upwards(holder) if branch.parent is not None for name in branch.lineage.uses}
-        due = [one for _, _, one in sorted(self._due) if one.cancelled_at is None and not one.delivered]
+        due = [one for *_, one in sorted(self._due) if one.cancelled_at is None and not one.delivered]
         alike = [one for one in due if one.is_action and one.name in used and not _tells(one.digest)]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
@@ -303,12 +323,13 @@ class Journal:
 
     def line_up(self, call: Call) -> None:
         """Let *call*, which has its outcome, wait for its turn."""
-        heapq.heappush(self._due, (call.stored.seen or call.stored.place, id(call), call))
+        step = call.stored  # release 0.2.0 has stored only when it ended, and that was before all others
+        heapq.heappush(self._due, (step.seen or -(step.ago_s or 0.0), step.place, id(call), call))
 
     def next_due(self, *, any_: bool = False) -> Call | None:
         """The call whose turn it is. With *any_*, even if the run has skipped a step before it."""
         while self._due:
-            seen, _, call = self._due[0]
+            seen, _, _, call = self._due[0]
             if call.cancelled_at is None and not call.delivered:
                 return call if any_ or (wanted := self.wanted) is None or wanted.step.place >= seen else None
             heapq.heappop(self._due)
@@ -320,8 +341,8 @@ class Journal:
         If the workers of a pool got other items in the run that has stored one, its place may be after steps that
         follow from it.
         """
-        ends = (one for one in self._due if one[2].kind == "branch" and one[2].cancelled_at is None)
-        return [call for _, _, call in sorted(ends) if not call.delivered]
+        ends = (one for one in self._due if one[-1].kind == "branch" and one[-1].cancelled_at is None)
+        return [call for *_, call in sorted(ends) if not call.delivered]
 
     @property
     def has_due(self) -> bool:

@@ -53,6 +53,8 @@ def _in_fields(value: Any, fields: list[str], read: Any, path: str) -> Iterator[
             one, other = getattr(value, name, None), getattr(read, name, None)
             if _is_left_out(value, name) and one != other:
                 yield f"{path}.{name} is not written or not read, and would get its default: make it an ordinary field"
+            elif type(one) in _SCALARS and type(other) in _SCALARS and one != other and one == one:
+                yield f"{path}.{name} would come back with another value: see its aliases, serializers and validators"
             else:
                 yield from _losses(one, other, f"{path}.{name}")
 

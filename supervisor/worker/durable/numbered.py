@@ -28,6 +28,7 @@ class NumberedSteps:
                 self._by_name.setdefault(step.name, {})[step.number] = step
         self._last_place = max(step.place for step in steps if step.origin is None)
         self._numbers: dict[Call, int] = {}
+        self._left = {(step.name, step.number) for step in steps if step.origin is None and step.state == "done"}
         self._uses: Counter[str] = Counter()
         self._users: defaultdict[str, set[Branch]] = defaultdict(set)
 
@@ -45,6 +46,7 @@ class NumberedSteps:
         """The step that has the number of *call*; None if there is none. Raises Unsure."""
         steps, users, number = self._by_name[call.name], self._users[call.name], self._numbers[call]
         step = steps.get(number)
+        self._left.discard((call.name, number))
         if len(users) > 1 and not call.waits and self._races(call):
             done = [one.value for one in steps.values() if one.state == "done"]
             if step is None or step.state != "done" or len(set(done)) > 1:
@@ -63,6 +65,11 @@ class NumberedSteps:
             call.handled = True  # the handler went on after the error
             return step._replace(state="failed")
         return step
+
+    @property
+    def has_left(self) -> bool:
+        """Whether some that are done were not claimed."""
+        return bool(self._left)
 
     def _races(self, call: Call) -> bool:
         """Whether another branch may have come to the name of *call* before or after it, by chance."""

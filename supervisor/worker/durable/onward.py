@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
+from supervisor.worker.durable.call import Unsure
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
@@ -84,6 +85,11 @@ class Onward:
                 of.cancel(call)
             of.halt(Closed())
         elif of.pending.dropped:
+            if of.journal.first_left_out() is not None and not of.journal.must_repeat:
+                raise Unsure(
+                    of.pending.dropped[0].stored,
+                    "the handler had cancelled it and gone on. Since the code was changed, it waits for it instead",
+                )
             of.pending.revive()
         elif await waits.hand_over():
             self._leave(waits.outcome(of.patience.back_in_s))

@@ -49,7 +49,8 @@ class Origin(NamedTuple):
         turn: Which use of the step's name this was in its branch, from 1.
         digest: Three parts, with dots between them: of the arguments; of the immutable values that the function has
             bound, such as the variables of a lambda; of the other ones. The later a part, the sooner it may differ.
-            A call that cannot have arguments has NO_DIGEST as the first part, and its item (items.py) as the second.
+            A call that cannot have arguments has NO_DIGEST as the first part, its item (items.py) as the second, and
+            the block of a transaction as the third.
         code: A digest of the handler's code at that time.
         branch: The name of the branch. That of the handler itself is empty.
     """
@@ -198,11 +199,15 @@ def _first(pair: tuple[str, Any]) -> str:
 def _attributes(value: Any, *, by_id: bool) -> dict[str, Any]:
     """What tells *value* from other objects of its class. No property is read: it might do anything."""
     kind = type(value)
-    found = dict(_stored_attributes(value))
+    found = {name: one for name, one in _stored_attributes(value) if not _is_cache(kind, name)}
     if issubclass(kind, BaseModel) or hasattr(kind, "__dataclass_fields__"):
         return found
     plain = {name: one for name, one in found.items() if issubclass(type(one), _PRINTABLE)}
     return {"id": plain["id"]} if by_id and "id" in plain else plain
+
+
+def _is_cache(kind: type, name: str) -> bool:
+    return any(type(vars(one).get(name)).__name__ == "cached_property" for one in kind.__mro__)
 
 
 def _stored_attributes(value: Any) -> Iterator[tuple[str, Any]]:

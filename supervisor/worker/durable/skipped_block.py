@@ -51,6 +51,7 @@ class _Source(NamedTuple):
     assigned: frozenset[str] = frozenset()
     read_later: frozenset[str] = frozenset()
     jumps: bool = True
+    digest: str = ""
 
 
 class BlockWatch:
@@ -63,8 +64,7 @@ class BlockWatch:
     """
 
     def __init__(self, frame: FrameType, *, alone: bool, handler: CodeType | None) -> None:
-        while frame.f_back is not None and _wraps(frame):
-            frame = frame.f_back
+        frame = _holder(frame)
         code = frame.f_code
         self._frame = frame
         self._source = source = _source(code, frame.f_lineno)
@@ -91,11 +91,28 @@ class BlockWatch:
         changed += [name for name, one in used.items() if _is_iterator(one) and _shown(one) is one]
         return [JUMP, *changed] if not failed and has_jumped(self._frame) else changed
 
+    @property
+    def likely_changes(self) -> list[str]:
+        """What the code of the block assigns and later code reads. Release 0.2.0 has not stored `changes`."""
+        return sorted(self._source.assigned & self._source.read_later)
+
     def missed(self, changes: Iterable[str]) -> str | None:
         """The first of the *changes* of an earlier run that still matters, and that the skipped block has not made."""
         now = self._states()
         same = {name for name, state in self._before.items() if now.get(name) == state}
         return next((name for name in changes if name in same or (name == JUMP and self._source.jumps)), None)
+
+
+def digest_of_block(frame: FrameType) -> str:
+    """A digest of the code in the block that *frame* enters. It tells two blocks of one name apart after a deploy."""
+    frame = _holder(frame)
+    return _source(frame.f_code, frame.f_lineno).digest
+
+
+def _holder(frame: FrameType) -> FrameType:
+    while frame.f_back is not None and _wraps(frame):
+        frame = frame.f_back
+    return frame
 
 
 def _is_iterator(value: object) -> bool:
@@ -153,6 +170,7 @@ def _source(code: CodeType, line: int) -> _Source:
         frozenset(one.id for one in inside if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)),
         frozenset(name for way in ways for name in _read_first(way)),
         any(isinstance(one, ast.Return | ast.Break | ast.Continue) for one in inside),
+        state_of([ast.dump(one) for one in block.body]),
     )
 
 

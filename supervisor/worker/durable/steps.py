@@ -222,7 +222,9 @@ class WorkerSteps:
             self.refuse(missing.step, missing.reason)
         if not conductor.loaded:
             return
-        other = next(iter([*conductor.running, *conductor.waits.paused]), None)
+        # A wait in the background ends with the job. One that the handler waits for does not.
+        awaited = [call for call in conductor.waits.open if call.receiver is not None and call.receiver.is_awaited]
+        other = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
         if other is not None and other is not inside_step.get():
             self.refuse(other.label, "it has not ended, and job.transaction() would end the job: wait for it first")
         wanted = conductor.journal.first_left_out()

@@ -28,7 +28,8 @@ from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
-from supervisor.worker.durable.skipped_block import JUMP, BlockWatch
+from supervisor.worker.durable.origin import NO_DIGEST
+from supervisor.worker.durable.skipped_block import JUMP, BlockWatch, digest_of_block
 from supervisor.worker.transactions import HandlerTransaction
 
 if TYPE_CHECKING:
@@ -114,6 +115,7 @@ class WorkerStepTransaction(HandlerTransaction):
     def _begin(self, caller: FrameType) -> Procedure:
         """Return whether the block has to run."""
         call, steps = self._call, self._steps
+        call.digest = f"{NO_DIGEST}.{call.digest.partition('.')[2].rstrip('.')}.{digest_of_block(caller)}"
         yield from steps.ask(call)
         if call.delivered and call.stored.state == "failed":
             for name in stored_errors.changed_before(call.stored.value):
@@ -138,6 +140,8 @@ class WorkerStepTransaction(HandlerTransaction):
         """The block is left that an earlier run has committed. Return whether to swallow *error*."""
         self._read_value()
         mark, *changes = (self._call.stored.again or "-").split()
+        if self._call.stored.origin is None:
+            mark, changes = _STOP, self._watch.likely_changes
         missed = self._watch.missed(changes) if mark == _STOP else None
         if missed == JUMP:
             reason = (

@@ -12,8 +12,9 @@ Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
 from __future__ import annotations
 
 import ctypes
+import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import InDoubt
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from supervisor.worker.durable.branches import Branch, Tree
     from supervisor.worker.run import Run
 
+_CLEANS_UP_S: Final = 1.0
+
 
 class Unwinding:
     """Ends the branches of one run."""
@@ -33,7 +36,7 @@ class Unwinding:
         self._run = run
         self._tree = tree
         self._late: list[Branch] = []
-        self._freed: set[Branch] = set()
+        self._freed: dict[Branch, float] = {}
         self.begun = False
         self.root_cancels = 0
         """How often it has cancelled the handler's own task."""
@@ -86,16 +89,19 @@ class Unwinding:
         root = self._tree.root
         alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
         # The handler may wait for any of its threads, in a `finally`.
-        return [one for one in alive if one.belongs or (one.own and not root.ended)] if self._tree.others else []
+        had_others = bool(self._tree.others or self._freed)
+        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others else []
 
     def free_threads(self) -> None:
         """End the threads that wait for others without a time limit: those others are being ended."""
-        states = BranchStates(self._tree)
-        for branch in self._threads():
-            if (found := states.condition_of(branch)) is not None and branch not in self._freed:
-                self._freed.add(branch)  # once: afterwards it may be cleaning up
-                if not _interrupt(branch.thread or 0, *found):
-                    self._freed.discard(branch)
+        states, threads, now = BranchStates(self._tree), self._threads(), time.monotonic()
+        for branch in threads:
+            if (found := states.condition_of(branch)) is None:
+                continue
+            # Afterwards it may be cleaning up. It is ended again only if no thread is left that could let it go on.
+            again = now > self._freed.get(branch, now) + _CLEANS_UP_S and all(map(states.rests, threads))
+            if (again or branch not in self._freed) and _interrupt(branch.thread or 0, *found):
+                self._freed[branch] = now
 
 
 def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:

@@ -173,7 +173,8 @@ returns table (name text, number integer, place integer, kind text, state text, 
 language sql as $fn$
     select s.name, s.number, s.place, s.kind, s.state,
            (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
-           extract(epoch from s.until - t.now)::float8, e.state, extract(epoch from t.now - e.at)::float8,
+           extract(epoch from s.until - t.now)::float8, e.state,
+           extract(epoch from t.now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
            case when s.origin is null and s.state = 'begun' then s.last_error end
       from (select clock_timestamp() as now offset 0) t
       join {schema}.step s on s.job_id = p_id
