@@ -47,6 +47,8 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
     assert result_of(conn, order, timeout=20) == ["12.50", "0", "1", "2"]
     cli("keys", "reencrypt").refused(exit_codes.FAILED, f"({OLD_ID})", "Nothing was changed")
     assert one.stop() == 0
+    # A stop that runs out of time leaves its row to expire.
+    db.wait_for("select count(*)::int from supervisor.parent where expires_at > now()", 0, 60)
     approval = enqueue(conn, "d.approval", {"name": "q:1"})
     signal(conn, "q:1", {"by": "ann"})
     add_schedule(conn, "daily", "t.effect", {"note": "tick"}, cron="0 8 1 1 *")
