@@ -71,7 +71,7 @@ USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
 #: Limits of the options, in their own units.
 MIN_PRIORITY: Final = -100
 MAX_PRIORITY: Final = 100
-MAX_TRIES: Final = 32_767
+MAX_TRIES: Final = 2**31 - 1  # the range of their columns
 MAX_TIMEOUT_S: Final = 366 * 86_400.0
 _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show it, and the table has the same bound
 

@@ -196,7 +196,7 @@ def test_a_handlers_values_and_an_enqueues_options_are_stored(db: Database, mail
         "queue": "slow",
         "priority": -100,
         "in_": timedelta(hours=1),
-        "max_attempts": 32767,
+        "max_attempts": 2**31 - 1,
         "max_crashes": 1,
         "timeout": 1.5,
         "headers": {"trace": "x"},

@@ -32,8 +32,6 @@ VALUES = {
     "publish('t', %s::jsonb)": MAX_PAYLOAD_BYTES,
 }
 NUMBERS = {
-    "enqueue('k', max_attempts => %s)": 32_767,
-    "enqueue('k', max_crashes => %s)": 32_767,
     "enqueue('k', timeout => %s * interval '1 day')": 366,
     "enqueue('k', delay => %s * interval '1 day')": 3660,
     "enqueue_many(jsonb_build_array(jsonb_build_object('kind', 'k', 'delay', %s * 86400.0)))": 3660,

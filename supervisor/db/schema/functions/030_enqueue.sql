@@ -29,7 +29,6 @@ language sql stable as $fn$
         when p_max_crashes < 0 then 'max_crashes is ' || p_max_crashes::text || ', must be at least 0'
         when p_timeout_s <= 0 or p_timeout_s = 'NaN' then 'timeout must be above 0'
         when p_timeout_s > 31622400 then 'timeout must be at most 366 days'
-        when greatest(p_max_attempts, p_max_crashes) > 32767 then 'max_attempts and max_crashes must be at most 32767'
         else coalesce({schema}.json_problem('payload', p_payload, {max_payload_bytes}),
                       {schema}.json_problem('headers', p_headers, {max_headers_bytes}))
     end
@@ -511,7 +510,6 @@ begin
        and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
        and 128 >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
        and (enqueue.kind || enqueue.queue) collate "C" !~ E'[\\u0001- \\u007f-\\u00a0\\u1680\\u2000-\\u205f\\u3000]'
-       and 32767 >= greatest(enqueue.max_attempts, enqueue.max_crashes)
        and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
        and enqueue.priority between -100 and 100 then
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers)
