@@ -30,6 +30,7 @@ IDLE_S: Final = 1.0
 
 log = get_logger("worker")
 _repeats = LogThrottle(60.0)
+_inherited: Final[list[object]] = []  # in a fork: if these were freed, drivers might end the sessions of the worker
 
 
 def flask_middleware() -> tuple[Hook, ...]:
@@ -102,6 +103,27 @@ def give_back_pooled_connections() -> None:
 def give_back_connections() -> None:
     """Give this thread's connections back, as at the end of a request: CONN_MAX_AGE says which ones stay open."""
     _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
+
+
+def forget_connections() -> None:
+    """In a fork: make Django and SQLAlchemy connect anew. Two processes on one socket get each other's answers."""
+    if (found := _connections()) is not None:
+        for wrapper in found.all(initialized_only=True):
+            if wrapper.vendor != "sqlite":  # it has no socket, and may be in memory
+                pools = getattr(wrapper, "_connection_pools", {})
+                _inherited.extend([wrapper.connection, *pools.values()])
+                wrapper.connection = None
+                pools.clear()
+    if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
+        forked_at = time.time()
+
+        def replace(conn: object, record: Any, lent: Any) -> None:
+            if record.starttime < forked_at and "sqlite" not in type(conn).__module__:
+                _inherited.append(conn)
+                record.dbapi_connection = lent.dbapi_connection = None
+                raise sqlalchemy.exc.DisconnectionError("the connection belongs to the worker")
+
+        sqlalchemy.event.listen(sqlalchemy.pool.Pool, "checkout", replace)
 
 
 def _connections() -> Any:

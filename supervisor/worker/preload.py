@@ -21,6 +21,7 @@ import gc
 import importlib
 import io
 import json
+import multiprocessing
 import os
 import signal
 import sys
@@ -130,6 +131,7 @@ def handlers_imported(board: Scoreboard) -> bool:
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
     exit_functions.adopt()
+    multiprocessing.set_start_method(_start_method, force=True)  # the start of a worker has set the service's own
     if not _later:
         seeds.renew()
         return False
@@ -153,4 +155,5 @@ def _freeze() -> None:
 
 if not _later:
     _import_and_check()
+_start_method = multiprocessing.get_start_method(allow_none=True)  # None unless the handlers have chosen one
 _freeze()

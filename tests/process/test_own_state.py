@@ -1,6 +1,7 @@
 """What Python keeps for a thread or a process belongs to one job or one worker, and is not lost at a clean stop."""
 
 import json
+import multiprocessing
 import signal
 import textwrap
 from collections.abc import Callable
@@ -168,3 +169,49 @@ def test_the_other_patches_of_gevent_work(db: Database, service: Start, tmp_path
     one = service(processes=1, **application(tmp_path, code))
     assert run(db, "green") == run(db, "green") == ["6"]
     assert one.stop() == exit_codes.OK
+
+
+@pytest.mark.parametrize("chosen", [None, "spawn"])
+def test_handlers_get_the_start_method_of_a_plain_program(
+    db: Database, service: Start, tmp_path: Path, chosen: str | None
+) -> None:
+    code = f"""
+        import multiprocessing
+        from tests.support.handlers import record
+
+        if {chosen!r}:
+            multiprocessing.set_start_method({chosen!r})
+
+        @handler("method")
+        def method(job: Job) -> None:
+            record(job, multiprocessing.get_start_method())
+    """
+    service(processes=1, **application(tmp_path, code))
+    assert run(db, "method") == [chosen or multiprocessing.get_all_start_methods()[0]]
+
+
+def test_a_fork_opens_its_own_connections(db: Database, service: Start, tmp_path: Path) -> None:
+    code = f"""
+        import multiprocessing, psycopg, sqlalchemy
+        from django.conf import settings
+        from django.db import connection
+        from tests.support.handlers import record
+
+        given = psycopg.conninfo.conninfo_to_dict({db.conninfo!r})
+        engine = sqlalchemy.create_engine("postgresql+psycopg://", connect_args=dict(given))
+        database = dict(ENGINE="django.db.backends.postgresql", NAME=given.pop("dbname"), OPTIONS=given)
+        settings.configure(DATABASES=dict(default=database))
+
+        def sessions():
+            with engine.connect() as conn, connection.cursor() as cursor:
+                cursor.execute("select pg_backend_pid()")
+                return [cursor.fetchone()[0], conn.exec_driver_sql("select pg_backend_pid()").scalar()]
+
+        @handler("sessions")
+        def compare(job: Job) -> None:
+            before = sessions()
+            with multiprocessing.get_context("fork").Pool(1) as pool:
+                record(job, str((len(set(before + pool.apply(sessions))), sessions() == before)))
+    """
+    service(processes=1, **application(tmp_path, code))
+    assert run(db, "sessions") == ["(4, True)"]

@@ -3,6 +3,7 @@
     signals      have their usual effect again, and the worker does not hear of them
     descriptors  of the worker lead to /dev/null: its channel, connections, lifeline and event loop
     scoreboard   is unmapped
+    connections  of Django and SQLAlchemy are forgotten, so that the fork opens its own
 
 The descriptors are not closed, because objects in the fork still have their numbers and may use or close them.
 
@@ -24,6 +25,7 @@ from typing import Final, NoReturn
 from supervisor.db.connections.server_choice import open_sockets
 from supervisor.runtime import log
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import forget_connections
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
@@ -100,5 +102,6 @@ def _clean(board: Scoreboard) -> None:
         for fd in (*same, *open_sockets()):
             os.dup2(nothing, fd, inheritable=False)
         os.close(nothing)
+        forget_connections()
     finally:
         _unblock()
