@@ -9,7 +9,7 @@ Async and sync handlers have a pool each. A pool is opened when the first handle
 Always true: a borrowed connection is at READ COMMITTED, and its server accepts writes. A connection returns to its pool
 even if the job is cancelled. After an outage the pools work again as soon as the database does: they try twice a second
 to open connections, for any length of time. A pool's background tasks outlive the job that opened the pool, and have
-none of the job's context variables.
+none of the job's context variables. Settings and the role that a handler has set are reset before the next loan.
 
 Elsewhere: opening and setting up a connection (link.py); what a handler does with one (worker/run.py).
 """
@@ -32,8 +32,8 @@ from psycopg_pool import pool_async as looped
 
 from supervisor.db.connections.link import (
     answered,
-    check_writable,
-    check_writable_sync,
+    renew,
+    renew_sync,
     service_conninfo,
     set_up,
     set_up_sync,
@@ -242,7 +242,7 @@ async def _check_async(conn: AsyncConnection) -> None:
     """Check a pooled connection before it is lent. If it fails, close it, so that the pool replaces it."""
     try:
         await conn.set_autocommit(True)
-        await check_writable(conn)
+        await renew(conn)
         await conn.set_autocommit(False)
     except BaseException:
         await conn.close()
@@ -252,7 +252,7 @@ async def _check_async(conn: AsyncConnection) -> None:
 def _check_sync(conn: Connection) -> None:
     try:
         conn.autocommit = True
-        check_writable_sync(conn)
+        renew_sync(conn)
         conn.autocommit = False
     except BaseException:
         conn.close()

@@ -86,6 +86,11 @@ select %(direct)s or pg_backend_pid() = %(pid)s::int,
           from unnest(%(forms)s::text[], %(as)s::text[]) as s (name, value)
          where current_setting(s.name) not like s.value || '%%')
 """
+# Undoes what a handler has set in a session. `reset all` leaves the role alone, and also undoes our own limits.
+_RESET: Final = """
+reset session authorization; reset role; reset all;
+select set_config(name, value, false) from (values {}) as s (name, value) where current_setting(name, true) is not null
+""".format(", ".join(f"('{name}', '{value}')" for name, value in {**_LIMITS, "statement_timeout": "0"}.items()))
 
 
 def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: float) -> str:
@@ -236,9 +241,22 @@ async def check_writable(conn: AsyncConnection) -> None:
     _judge_writable(row)
 
 
-def check_writable_sync(conn: Connection) -> None:
-    """Do what `check_writable` does, on a sync connection."""
-    _judge_writable(conn.cursor(row_factory=tuple_row).execute(REFUSES, prepare=False).fetchone())
+async def renew(conn: AsyncConnection) -> None:
+    """Do what `check_writable` does, and in the same round trip give the session the settings that it had at first.
+
+    Behind a pooler nothing is reset, because the session is not that of this connection (see `set_up`).
+    """
+    row = await (await conn.cursor(row_factory=tuple_row).execute(_renewal(conn), prepare=False)).fetchone()
+    _judge_writable(row)
+
+
+def renew_sync(conn: Connection) -> None:
+    """Do what `renew` does, on a sync connection."""
+    _judge_writable(conn.cursor(row_factory=tuple_row).execute(_renewal(conn), prepare=False).fetchone())
+
+
+def _renewal(conn: AsyncConnection | Connection) -> bytes:
+    return (REFUSES if conn.prepare_threshold is None else f"{REFUSES};{_RESET}").encode()
 
 
 def _judge_writable(row: tuple[Any, ...] | None) -> None:
