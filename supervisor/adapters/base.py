@@ -11,8 +11,9 @@ Elsewhere: operations (operation.py); how the adapter for a connection is found 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from supervisor.adapters.operation import Block, Statement, drive, drive_async
@@ -37,6 +38,15 @@ SAVEPOINT: Final = (
     ("rollback to savepoint supervisor_block", "release savepoint supervisor_block"),
 )
 TRANSACTION: Final = ("begin", "commit", ("rollback",))
+
+statement_check: Final[ContextVar[Callable[[Any, Any], None] | None]] = ContextVar("statement_check", default=None)
+"""Gets a psycopg connection and a statement before it is sent, and may refuse it (step_writes.py)."""
+
+
+def check_statement(conn: Any, statement: Any) -> None:
+    """Raise if the caller may not send *statement* on the psycopg connection *conn*."""
+    if (check := statement_check.get()) is not None:
+        check(conn, statement)
 
 
 class Adapter(ABC):

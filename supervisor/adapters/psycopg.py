@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, ProgrammingError, pq
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter
+from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter, check_statement
 from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten
 
 if TYPE_CHECKING:
@@ -89,6 +89,7 @@ class PsycopgAdapter(SyncAdapter):
 
     def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
+        check_statement(self._conn, text)
         cursor = Cursor(self._conn, row_factory=tuple_row)
         cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
         try:
@@ -102,6 +103,7 @@ class PsycopgAdapter(SyncAdapter):
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
+                check_statement(conn, text)
                 with Cursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:
                         out.write(piece)
@@ -158,6 +160,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
 
     async def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
+        check_statement(self._conn, text)
         cursor = AsyncCursor(self._conn, row_factory=tuple_row)
         await cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
         try:
@@ -171,6 +174,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
+                check_statement(conn, text)
                 async with AsyncCursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:
                         await out.write(piece)

@@ -5,7 +5,7 @@ cannot be seen.
 """
 
 import re
-from typing import Final
+from typing import Any, Final
 
 _QUOTED: Final = re.compile(r"""--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"|`[^`]*`""", re.DOTALL)
 _WORD: Final = re.compile(r"\w+")
@@ -15,6 +15,13 @@ _QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "de
 _HARMLESS: Final = frozenset(
     {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
 )
+
+
+def text_of(statement: Any, conn: Any) -> str:
+    """The text of *statement*, which may be bytes, or composed by psycopg for *conn*."""
+    if hasattr(statement, "as_string"):
+        return str(statement.as_string(conn))
+    return statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
 
 
 def writes(text: str) -> bool:

@@ -20,7 +20,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.writes import writes
+from supervisor.adapters.writes import text_of, writes
 from supervisor.django.database import queue_alias
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
@@ -62,7 +62,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
 
 def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
     other = more[-1]["connection"]
-    if writes(text.as_string(other.connection) if hasattr(text, "as_string") else str(text)):
+    if writes(text_of(text, other.connection)):
         raise NotExactlyOnce(
             job.id,
             f"job_atomic would write to the database {other.alias!r}, which cannot commit together with the job in "

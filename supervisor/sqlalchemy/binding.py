@@ -14,15 +14,17 @@ Elsewhere: the job's connection for SQLAlchemy (dialect.py); which statements wr
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
+from supervisor.adapters.step_writes import buffers
 from supervisor.adapters.writes import writes
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
@@ -77,6 +79,8 @@ class Binding(AbstractContextManager["Binding"]):
         self._set(session, "join_transaction_mode", "create_savepoint")
         self._set(session, "get_bind", self._get_bind)
         self._listen(session, "after_begin", self._began)
+        buffers[self._driver] = self
+        self._undo.callback(buffers.pop, self._driver, None)
 
     def end(self) -> None:
         """Give the connection its own settings again, after the session's last statement."""
@@ -98,6 +102,30 @@ class Binding(AbstractContextManager["Binding"]):
         if not event.contains(target, name, listener):
             event.listen(target, name, listener)
             self._undo.callback(event.remove, target, name, listener)
+
+    # ---- steps in the block (adapters/step_writes.py)
+
+    @property
+    def sending(self) -> bool:
+        """Whether the session is flushing."""
+        return self._session._flushing
+
+    @contextmanager
+    def unchanged(self, refuse: Callable[[], None]) -> Iterator[None]:
+        """Call *refuse* if the session has got further changes: before a flush, and at the end."""
+        before = _unsent(self._session)
+
+        def check(*_: object) -> None:
+            now = _unsent(self._session)
+            if any(key not in before or before[key] is not value for key, value in now.items()):
+                refuse()
+
+        event.listen(self._session, "before_flush", check, insert=True)
+        try:
+            yield
+        finally:
+            event.remove(self._session, "before_flush", check)
+        check()
 
     # ---- engines
 
@@ -179,6 +207,15 @@ class Binding(AbstractContextManager["Binding"]):
                 f"{connection.engine.url.database!r}, which cannot commit together with the job",
                 "Keep these tables in the database of the queue, or write them outside of job_session, idempotently",
             )
+
+
+def _unsent(session: Session) -> dict[tuple[object, str], object]:
+    """What the next flush would write: the objects that are added or deleted, and the values that are set."""
+    found: dict[tuple[object, str], object] = {(inspect(one), "+"): None for one in session.new}
+    found |= {(inspect(one), "-"): None for one in session.deleted}
+    for state in map(inspect, (*session.new, *session.dirty)):
+        found |= {(state, name): state.dict.get(name) for name in state.committed_state}
+    return found
 
 
 def _as_async(connection: Connection) -> Any:

@@ -105,6 +105,13 @@ def give_back_connections() -> None:
     _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
 
 
+def atomic_blocks() -> list[tuple[Any, Any]]:
+    """The `atomic()` blocks that this thread is in, each after its connection."""
+    found = _connections()
+    wrappers = () if found is None else found.all(initialized_only=True)
+    return [(wrapper, block) for wrapper in wrappers for block in wrapper.atomic_blocks]
+
+
 def forget_connections() -> None:
     """In a fork: make Django and SQLAlchemy connect anew. Two processes on one socket get each other's answers."""
     if (found := _connections()) is not None:

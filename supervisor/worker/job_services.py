@@ -3,7 +3,7 @@
 Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (durable/).
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from supervisor.model.handler import Handler
@@ -11,6 +11,7 @@ from supervisor.model.job import Lend
 from supervisor.worker.durable.root import Root
 from supervisor.worker.durable.steps import WorkerSteps
 from supervisor.worker.durable.store import Store
+from supervisor.worker.frameworks import atomic_blocks
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
 from supervisor.worker.tracing import Traces
@@ -27,6 +28,7 @@ class Offers:
         traces: Makes the spans of runs and steps.
         hooks: The hooks of the application.
         rehearsal: Whether the runs are rehearsals.
+        outer_blocks: The `atomic()` blocks of a test or a rehearsal around the runs. Steps may write in these.
     """
 
     transactions: Transactions
@@ -36,6 +38,7 @@ class Offers:
     traces: Traces = field(default_factory=Traces)
     hooks: RunningHooks = field(default_factory=RunningHooks)
     rehearsal: bool = False
+    outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
 
 
 class WorkerRunServices:

@@ -56,6 +56,7 @@ class Run:
         "context",
         "deadline",
         "ended",
+        "ends_on",
         "entry",
         "finished",
         "finishing",
@@ -97,6 +98,8 @@ class Run:
         """All runs of the same call, this one included; None if the handler is called for one job at a time."""
         self.conn: Any = None
         """The connection of its handler's transaction, while that is open."""
+        self.ends_on: Any = None
+        """The connection of the transaction that is to end its job, while that is open. Also known in tests."""
         self.programs: Programs | None = None
         """The programs that its handler has started. The first run of a call has those of the whole call."""
         self.deadline = math.inf

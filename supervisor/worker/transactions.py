@@ -187,12 +187,14 @@ class FinishingTransaction(HandlerTransaction):
     async def __aenter__(self) -> Any:
         if (steps := self._steps) is not None and inside_step.get() is None:
             await steps.others_ended()
-        return await super().__aenter__()
+        self._run.ends_on = await super().__aenter__()
+        return self._conn
 
     def __enter__(self) -> Any:
         if (steps := self._steps) is not None and inside_step.get() is None:
             steps.wait_for_others()
-        return super().__enter__()
+        self._run.ends_on = super().__enter__()
+        return self._conn
 
     async def _send_last(self) -> bool:
         of = self._transactions
@@ -223,6 +225,7 @@ class FinishingTransaction(HandlerTransaction):
         return [(run.ack(), *run.kept()) for run in self._runs]
 
     def _ending(self, well: bool) -> None:
+        self._run.ends_on = None
         for run in self._runs:
             run.finishing = well
 

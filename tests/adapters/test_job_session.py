@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from contextlib import suppress
 
 import psycopg
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Job, handler
 from supervisor.adapters.writes import writes
+from supervisor.errors import InvalidStep
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
 from tests.support import session_handlers as kinds
@@ -169,3 +171,53 @@ def test_a_program_gets_the_session_of_its_libraries(shop: Database, before, mor
 )
 def test_which_statements_write(statement: str, expected: bool) -> None:
     assert writes(statement) is expected
+
+
+INSERT = "insert into effects values (0, '', 0, 0, now(), 'step')"
+STEPS = "select count(*) from supervisor.step where state = 'done'"
+
+
+def _catch(session: Session) -> None:
+    with suppress(InvalidStep):
+        session.execute(text(INSERT))
+
+
+IN_STEP = {
+    "read": lambda job, session: session.query(kinds.Effect).count(),
+    "add": lambda job, session: session.add(kinds.Effect(**kinds.effect(job))),
+    "flush": lambda job, session: (session.add(kinds.Effect(**kinds.effect(job))), session.flush()),
+    "change": lambda job, session: setattr(next(iter(session.new)), "note", "changed"),
+    "catch": lambda job, session: _catch(session),
+    "enqueue": lambda job, session: use_own.enqueue(session).id,
+}
+
+
+@handler("session.step")
+def step_in_session(job: Job, does: str) -> None:
+    with job_session(job) as session:
+        session.add(kinds.Effect(**kinds.effect(job)))
+        job.step("inside", lambda: bool(IN_STEP[does](job, session)))
+
+
+@handler("session.step_async")
+async def step_in_async_block(job: Job, of_session: bool) -> None:
+    async with job_session(job) if of_session else job.transaction() as block:
+
+        async def write() -> None:
+            await block.execute(text(INSERT) if of_session else INSERT)
+
+        await job.step("inside", write)
+
+
+def test_a_step_may_read_in_the_block_around_it_but_not_write(db: Database) -> None:
+    with psycopg.connect(db.conninfo) as conn:
+        for does in IN_STEP:
+            step_in_session.enqueue(conn, does=does)
+        for of_session in (True, False):
+            step_in_async_block.enqueue(conn, of_session=of_session)
+        read, *refused = drain(conn)
+        assert (read.status, read.error) == ("done", None)
+        assert [(ran.status, "move the step out" in (ran.error or "")) for ran in refused] == [("dead", True)] * 7
+        assert conn.execute("select job_id from effects").fetchall() == [(read.id,)]
+        assert conn.execute(f"{STEPS} and job_id <> {read.id}").fetchone() == (0,)
+        assert conn.cursor_factory is psycopg.Cursor

@@ -2,6 +2,7 @@
 
 from typing import Any, Final
 
+import pytest
 from django.db import transaction
 
 from supervisor.testing import drain
@@ -45,3 +46,25 @@ def test_a_failed_block_leaves_the_transaction_of_a_test_usable(site: Any, db: D
             atomic_handlers.write.enqueue(site, then=then)
         assert [ran.status for ran in drain(site)] == ["dead", "dead", "done"]
     assert db.rows(WRITTEN) == [("nothing",)]
+
+
+@pytest.mark.parametrize("served", [True, False], ids=["service", "drain"])
+def test_a_step_may_not_write_in_a_block_around_it(site: Any, db: Database, service: Any, served: bool) -> None:
+    db.execute("grant all on django_content_type to public")
+    for block in ("job", "plain", "none"):
+        for then in ("read", "write"):
+            atomic_handlers.step.enqueue(site, block=block, then=then)
+    if served:
+        service(
+            processes=1,
+            handlers="supervisor.django.handlers,tests.support.atomic_handlers",
+            env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
+        )
+        db.wait_for("select count(*) from supervisor.job", 0, 60)
+    else:
+        with transaction.atomic():
+            drain(site)
+    dead = db.rows("select id, last_error like '%step_transaction%' from supervisor.jobs where status = 'dead'")
+    assert sorted(dead) == [(2, True), (4, True)]
+    assert db.rows(WRITTEN) == [("none",)]
+    assert db.rows("select name from supervisor.step where state = 'done' and job_id in (2, 4)") == []

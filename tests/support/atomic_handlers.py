@@ -1,6 +1,6 @@
 """A kind that writes a row in `job_atomic`, and then does what its payload says."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from django.contrib.contenttypes.models import ContentType
 from django.db import connection, connections, transaction
@@ -32,3 +32,15 @@ def write(job: Job, then: str, read_committed: bool = True, autocommit: bool = T
     with job_atomic(job, read_committed=read_committed):
         ContentType.objects.create(app_label="atomic", model=then)
         THEN[then]()
+
+
+@handler("atomic.step", max_attempts=2)
+def step(job: Job, block: str, then: str) -> None:
+    def function() -> None:
+        with transaction.atomic():
+            ContentType.objects.count()
+            if then == "write":
+                ContentType.objects.create(app_label="atomic", model=block)
+
+    with {"job": job_atomic(job), "plain": transaction.atomic(), "none": nullcontext()}[block]:
+        job.step("inside", function)

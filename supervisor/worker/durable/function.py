@@ -16,12 +16,13 @@ import asyncio
 import contextvars
 import inspect
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from supervisor.adapters import step_writes
 from supervisor.errors import InvalidStep
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
@@ -32,11 +33,13 @@ from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
+from supervisor.worker.frameworks import atomic_blocks
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
 
 log = get_logger("worker")
+_NO_BLOCK: Final = nullcontext()
 
 
 @dataclass(slots=True)
@@ -174,7 +177,8 @@ class Invocation(NamedTuple):
         call, offers = self.of.call, self.of.steps.offers
         outer = inside_step.set(call)
         try:
-            with offers.traces.step(self.what, call.name, call.stored.number):
+            of_django = {block[0] for block in atomic_blocks() if block not in offers.outer_blocks}
+            with offers.traces.step(self.what, call.name, call.stored.number), self._guard(of_django):
                 value = self.function(*self.of.args)
                 return offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
         finally:
@@ -186,11 +190,18 @@ class Invocation(NamedTuple):
         call, function = self.of.call, self.function
         outer = inside_step.set(call)
         try:
-            with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number):
+            with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number), self._guard(()):
                 return await (function(*self.of.args) if _is_async(function) else self._in_executor())
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
+
+    def _guard(self, of_django: Collection[Any]) -> AbstractContextManager[None]:
+        """Refuse writes in the transactions around the step: the job's, and those on the connections *of_django*."""
+        run = self.of.steps.run
+        if run.ends_on is None and not of_django:
+            return _NO_BLOCK
+        return step_writes.refused(run.job.kind, self.of.call.label, run.ends_on, of_django)
 
     async def _in_executor(self) -> Any:
         work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
