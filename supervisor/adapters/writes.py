@@ -1,4 +1,4 @@
-"""Tells from the text of a statement whether it writes, for any database.
+"""Tells from the text of a statement whether it writes, for any database, and whether it ends a transaction.
 
 Always true: a statement that is not known to only read counts as a write. What a function does when a query calls it
 cannot be seen.
@@ -15,6 +15,13 @@ _QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "de
 _HARMLESS: Final = frozenset(
     {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
 )
+_MAY_END: Final = re.compile(r"commit|end|abort|rollback|prepare", re.IGNORECASE)
+_BODIES: Final = re.compile(  # what is no statement of its own in PostgreSQL
+    r"""--[^\n]*|/\*.*?\*/|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1"""
+    r"|\bbegin\s+atomic\b.*?;\s*end\b",
+    re.DOTALL,
+)
+_ENDS: Final = re.compile(r"(^|;)\s*(commit|end|abort|prepare\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b")
 
 
 def text_of(statement: Any, conn: Any) -> str:
@@ -33,3 +40,8 @@ def writes(text: str) -> bool:
         if first[0] not in _QUERIES or _CHANGES.search(_LOCKS.sub("", statement)):
             return True
     return False
+
+
+def ends_transaction(text: str) -> bool:
+    """Whether one of the statements in *text* commits the transaction of PostgreSQL, or rolls all of it back."""
+    return _MAY_END.search(text) is not None and _ENDS.search(_BODIES.sub(" ", text.lower())) is not None

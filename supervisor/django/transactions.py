@@ -20,7 +20,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.writes import text_of, writes
+from supervisor.adapters.writes import ends_transaction, text_of, writes
 from supervisor.django.database import queue_alias
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
@@ -48,6 +48,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         if job.services.in_test:  # the job's transaction is a savepoint of the test's, and Django must know of it
             stack.enter_context(transaction.atomic(using=alias))
         stack.enter_context(job.services.transaction(partial(own_transaction, alias, job.id, read_committed)))
+        stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_end, job)))
         for other in connections.all():
             if other.alias != alias:
                 stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
@@ -58,6 +59,16 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
                 "its transaction is marked for a rollback, by set_rollback(True) or by an error that was caught",
                 "Put such code into a transaction.atomic() of its own",
             )
+
+
+def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> Any:
+    if ends_transaction(text_of(text, more[-1]["connection"].connection)):
+        raise NotExactlyOnce(
+            job.id,
+            "a statement in job_atomic would end its transaction before the job has ended",
+            "Remove the statement: the end of the block commits, and an error rolls back",
+        )
+    return send(text, *more)
 
 
 def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:

@@ -25,7 +25,7 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
 from supervisor.adapters.step_writes import buffers
-from supervisor.adapters.writes import writes
+from supervisor.adapters.writes import ends_transaction, writes
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.sqlalchemy.dialect import Loan
@@ -69,7 +69,7 @@ class Binding(AbstractContextManager["Binding"]):
     def begin(self) -> None:
         """Send the statements of the session to the job's connection. Raises NotExactlyOnce."""
         session, is_async = self._session, self._given is not self._session
-        self._loan = self._undo.enter_context(closing(Loan(self._driver, is_async=is_async)))
+        self._loan = self._undo.enter_context(closing(Loan(self._driver, self._refuse_end, is_async=is_async)))
         with suppress(UnboundExecutionError):
             self._main = self._choose()
         main = self._get_bind()
@@ -102,6 +102,14 @@ class Binding(AbstractContextManager["Binding"]):
         if not event.contains(target, name, listener):
             event.listen(target, name, listener)
             self._undo.callback(event.remove, target, name, listener)
+
+    def _refuse_end(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
+        if ends_transaction(text):
+            raise NotExactlyOnce(
+                self._job.id,
+                "a statement of its session would end the job's transaction before the job has ended",
+                "Call commit() or rollback() of the session instead",
+            )
 
     # ---- steps in the block (adapters/step_writes.py)
 

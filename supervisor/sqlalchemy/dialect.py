@@ -20,7 +20,7 @@ from psycopg.adapt import AdaptersMap, PyFormat
 from psycopg.postgres import adapters, types
 from psycopg.pq import Format
 from psycopg.types.json import Json, Jsonb, set_json_dumps, set_json_loads
-from sqlalchemy import Connection, Engine, create_engine
+from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.dialects import registry
 from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg, PGDialectAsync_psycopg, PGExecutionContext_psycopg
 from sqlalchemy.engine import URL
@@ -37,12 +37,16 @@ _twins: Final[WeakKeyDictionary[Any, Engine]] = WeakKeyDictionary()
 class Loan:
     """The psycopg connection *driver*, for the time of one block. If it is async, call the methods in a greenlet.
 
+    Args:
+        check: Listens to `before_cursor_execute` of each Connection.
+
     Attributes:
         own: A Connection without the options of any engine.
     """
 
-    def __init__(self, driver: Any, *, is_async: bool) -> None:
+    def __init__(self, driver: Any, check: Callable[..., None], *, is_async: bool) -> None:
         self._driver = driver
+        self._check = check
         self._is_async = is_async
         self._connections: list[Connection] = []
         self._savepoints: list[tuple[Connection, str]] = []
@@ -75,6 +79,7 @@ class Loan:
         _lent.set(self._driver)
         connection = engine.connect()
         connection.info[Loan] = self
+        event.listen(connection, "before_cursor_execute", self._check)
         self._connections.append(connection)
         connection.begin()  # this is what makes the transactions of a session savepoints
         return connection

@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Job, handler
-from supervisor.adapters.writes import writes
+from supervisor.adapters.writes import ends_transaction, writes
 from supervisor.errors import InvalidStep
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
@@ -221,3 +221,30 @@ def test_a_step_may_read_in_the_block_around_it_but_not_write(db: Database) -> N
         assert conn.execute("select job_id from effects").fetchall() == [(read.id,)]
         assert conn.execute(f"{STEPS} and job_id <> {read.id}").fetchone() == (0,)
         assert conn.cursor_factory is psycopg.Cursor
+
+
+@handler("session.commit_text")
+def commit_by_text(job: Job) -> None:
+    with job_session(job) as session:
+        session.execute(text(INSERT))
+        session.execute(text("commit"))
+
+
+def test_a_commit_as_text_is_refused_before_it_is_sent(db: Database) -> None:
+    with psycopg.connect(db.conninfo) as conn:
+        commit_by_text.enqueue(conn)
+        [ran] = drain(conn)
+        assert "would end the job's transaction" in ran.error
+        assert conn.execute(NOTES).fetchall() == []
+
+
+def test_which_statements_end_a_transaction() -> None:
+    ending = ["/* now */ COMMIT", "select 1; end;", "rollback and chain", "abort", "prepare transaction 'a'"]
+    others = [
+        "ROLLBACK TO SAVEPOINT a",
+        "rollback work to a",
+        "select case when true then '; commit' end, e'\\'; end'",
+        "do $a$ begin perform 1; end $a$",
+        "create function f() returns int begin atomic select 1; end",
+    ]
+    assert [one for one in ending + others if ends_transaction(one)] == ending

@@ -14,6 +14,7 @@ REFUSED: Final = (
     ({"then": "write elsewhere"}, "would write to the database 'models'"),
     ({"then": "raw sql elsewhere"}, "would write to the database 'models'"),
     ({"then": "set_rollback"}, "marked for a rollback"),
+    ({"then": "commit"}, "would end its transaction"),
     ({"then": "catch"}, "marked for a rollback"),
     ({"then": "collide", "read_committed": False}, "isolation level REPEATABLE READ"),
     ({"then": "collide", "autocommit": False}, "autocommit is off"),

@@ -20,6 +20,7 @@ THEN = {
     "write elsewhere": lambda: ContentType.objects.using("models").create(app_label="elsewhere", model="row"),
     "raw sql elsewhere": lambda: connections["models"].cursor().execute("delete from effects"),
     "set_rollback": lambda: transaction.set_rollback(True),
+    "commit": lambda: connection.cursor().execute("commit"),
     "catch": _catch,
     "collide": lambda: ContentType.objects.create(app_label="atomic", model="collide"),
 }
