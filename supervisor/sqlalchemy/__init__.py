@@ -100,7 +100,7 @@ class JobSession:
         self._check_fresh(session)
         with ExitStack() as transaction, ExitStack() as stack:
             conn = transaction.enter_context(self._job.transaction())
-            binding = stack.enter_context(Binding(self._job, session, conn, read_committed=self._read_committed))
+            binding = stack.enter_context(self._binding(session, conn, scoped_session))
             commits = stack.enter_context(Commits(session))
             # A scoped session is used after the block too.
             stack.callback(session.rollback if isinstance(self._sessions, scoped_session) else session.close)
@@ -116,7 +116,7 @@ class JobSession:
         self._check_fresh(session.sync_session)
         async with AsyncExitStack() as transaction, AsyncExitStack() as stack:
             conn = await transaction.enter_async_context(self._job.transaction())
-            binding = Binding(self._job, session, conn, read_committed=self._read_committed)
+            binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())
             commits = stack.enter_context(Commits(session.sync_session))
             stack.push_async_callback(
@@ -125,6 +125,10 @@ class JobSession:
             await session.run_sync(lambda _: binding.begin())
             yield session
             await session.run_sync(lambda _: commits.last(binding.end, lambda: await_only(transaction.aclose())))
+
+    def _binding(self, session: object, conn: object, scoped: type[Any]) -> Binding:
+        scope = self._sessions.registry if isinstance(self._sessions, scoped) else None
+        return Binding(self._job, session, conn, scope=scope, read_committed=self._read_committed)
 
     def _check_fresh(self, session: Session) -> None:
         if session.in_transaction():

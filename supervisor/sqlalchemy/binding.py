@@ -7,7 +7,8 @@
 An address does not tell the database: it may be that of a pooler. So each engine is asked once, on a connection of its
 own. In a test, the main engine of the application stands for the test's database, wherever it points.
 
-Always true: a statement that writes on any other connection of the session is refused before it is sent.
+Always true: a statement that writes on any other connection of the session is refused before it is sent. So is
+one of another session that its scoped session makes in the block, except in a step.
 
 Elsewhere: the job's connection for SQLAlchemy (dialect.py); which statements write (adapters/writes.py).
 """
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -28,6 +30,7 @@ from supervisor.adapters.step_writes import buffers
 from supervisor.adapters.writes import ends_transaction, writes
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
+from supervisor.model.steps import inside_step
 from supervisor.sqlalchemy.dialect import Loan
 
 _ASK: Final = """
@@ -49,12 +52,19 @@ class _Place(NamedTuple):
 
 
 _places: Final[WeakKeyDictionary[Any, _Place]] = WeakKeyDictionary()  # by dialect: copies of an engine share it
+_scoped: Final[ContextVar[Binding | None]] = ContextVar("supervisor_scoped_binding", default=None)
 
 
 class Binding(AbstractContextManager["Binding"]):
-    """The time that *session* spends on the psycopg connection *driver*. If it is async, use a greenlet."""
+    """The time that *session* spends on the psycopg connection *driver*. If it is async, use a greenlet.
 
-    def __init__(self, job: Job, session: Any, driver: Any, *, read_committed: bool) -> None:
+    Args:
+        scope: The registry of the scoped session that has made *session*, or None.
+    """
+
+    def __init__(self, job: Job, session: Any, driver: Any, *, scope: Any, read_committed: bool) -> None:
+        self._scope = scope
+        self._step = inside_step.get()
         self._job = job
         self._given = session
         self._session: Session = getattr(session, "sync_session", session)
@@ -81,9 +91,15 @@ class Binding(AbstractContextManager["Binding"]):
         self._listen(session, "after_begin", self._began)
         buffers[self._driver] = self
         self._undo.callback(buffers.pop, self._driver, None)
+        if self._scope is not None:
+            self._undo.callback(_scoped.set, _scoped.get())
+            self._undo.callback(setattr, self, "_scope", None)  # tasks of the block keep its context
+            _scoped.set(self)
 
     def end(self) -> None:
         """Give the connection its own settings again, after the session's last statement."""
+        if (other := self._successor()) is not None and _unsent(other):
+            raise self._escaped()
         if self._wanted is not None and self._wanted != self._here:
             self._loan.set(self._here.settings)
 
@@ -215,6 +231,39 @@ class Binding(AbstractContextManager["Binding"]):
                 f"{connection.engine.url.database!r}, which cannot commit together with the job",
                 "Keep these tables in the database of the queue, or write them outside of job_session, idempotently",
             )
+
+    # ---- other sessions of the scoped session
+
+    def _successor(self) -> Session | None:
+        """The session that the scoped session stands for now, if that is not the job's."""
+        if self._scope is None or not self._scope.has() or (now := self._scope()) is self._given:
+            return None
+        session: Session = getattr(now, "sync_session", now)
+        return session
+
+    def other_began(self, session: Session, connection: Connection) -> None:
+        """Some *session* has begun to use *connection* in the block."""
+        if session is not self._session and inside_step.get() is self._step:
+            with suppress(RuntimeError):  # Flask has no scope outside of an application context
+                if session is self._successor():
+                    self._listen(connection, "before_cursor_execute", self._refuse_escape)
+
+    def _refuse_escape(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
+        if writes(text):
+            raise self._escaped()
+
+    def _escaped(self) -> NotExactlyOnce:
+        return NotExactlyOnce(
+            self._job.id,
+            "the scoped session has made a new session in the block, whose writes cannot commit together with the job",
+            "Call no remove() and open no application context in job_session, or write through the session it yields",
+        )
+
+
+@event.listens_for(Session, "after_begin")
+def _any_began(session: Session, transaction: object, connection: Connection) -> None:
+    if (binding := _scoped.get()) is not None:
+        binding.other_began(session, connection)
 
 
 def _unsent(session: Session) -> dict[tuple[object, str], object]:

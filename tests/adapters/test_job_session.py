@@ -2,10 +2,12 @@
 
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import psycopg
 import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -248,3 +250,30 @@ def test_which_statements_end_a_transaction() -> None:
         "create function f() returns int begin atomic select 1; end",
     ]
     assert [one for one in ending + others if ends_transaction(one)] == ending
+
+
+def test_a_further_session_of_flask_in_the_block_may_only_read(db: Database) -> None:
+    app = Flask("shop")
+    app.config["SQLALCHEMY_DATABASE_URI"] = url(db, "psycopg")
+    orm = SQLAlchemy(app)
+
+    @handler("session.further")
+    def write(job: Job, nested: bool, then: str) -> None:
+        with app.app_context(), job_session(job, orm.session):
+            if not nested:
+                orm.session.remove()
+            with app.app_context() if nested else nullcontext():
+                orm.session.execute(text("select"))
+                if then != "read":
+                    orm.session.add(kinds.Effect(**kinds.effect(job)))
+                if then == "commit":
+                    orm.session.commit()
+
+    cases = [(True, "read"), (False, "read"), (True, "commit"), (False, "commit"), (False, "add")]
+    with psycopg.connect(db.conninfo) as conn:
+        for nested, then in cases:
+            write.enqueue(conn, nested=nested, then=then)
+        errors = [ran.error and "has made a new session" in ran.error for ran in drain(conn)]
+    with app.app_context():
+        orm.engine.dispose()
+    assert (errors, db.rows(NOTES)) == ([None, None, True, True, True], [])
