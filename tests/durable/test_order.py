@@ -8,6 +8,7 @@ import pytest
 from psycopg_pool import PoolTimeout
 
 from supervisor import Cancel, Job
+from supervisor.db.queries import testing as testing_sql
 from supervisor.testing import job_services
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
@@ -393,3 +394,13 @@ def test_a_pool_that_ended_first_ends_first_again_although_another_worker_gets_t
         return ends
 
     assert stage.play(order).result == ["packed", "paid"]
+
+
+def test_time_that_passes_in_a_test_does_not_put_off_a_wait_that_is_just_over(stage):
+    async def order(job: Job):
+        await asyncio.gather(job.sleep("short", 60), job.sleep("long", 9 * DAY))
+
+    conn = stage.start(order).conn
+    conn.execute("update supervisor.step set until = now() where name = 'short'")
+    conn.execute(testing_sql._LATER.format(schema="supervisor"), [60, None, None])
+    assert conn.execute("select run_at <= clock_timestamp() from supervisor.job").fetchone() == (True,)

@@ -118,6 +118,14 @@ def test_a_pool_of_all_jobs_survives_the_run_that_has_started_its_process(db: Da
 
 
 @shares_service
+def test_a_start_that_waits_holds_up_no_other(db: Database, service: Start) -> None:
+    service(**ONE)
+    [job_id] = enqueue(db, "l.slow_start")
+    until(db, job_id, "done")
+    assert notes(db, job_id) == ["meanwhile"]
+
+
+@shares_service
 def test_os_system_still_returns_the_wait_status(db: Database, service: Start) -> None:
     service(**ONE)
     [job_id] = enqueue(db, "l.exit_codes")

@@ -7,11 +7,13 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ProcessPoolExecutor
 from os import system
 from pathlib import Path
 from typing import Any, Final, Literal
+from unittest import mock
 
 from supervisor import Batch, Job, handler, outlive
 from tests.support.handlers import record
@@ -161,6 +163,28 @@ def divide(job: Job, digits: int | None = None) -> None:
 @handler("l.divide_async")
 async def divide_async(job: Job, digits: int | None = None) -> None:
     _divide(job, digits)
+
+
+@handler("l.slow_start")
+def slow_start(job: Job) -> None:
+    """Start a program while another start waits at its pipe, as it does if a fork has inherited that."""
+    read = os.read
+
+    def held(descriptor: int, size: int) -> bytes:
+        if threading.current_thread() is starting:
+            waits.set()
+            may_end.wait(60)
+        return read(descriptor, size)
+
+    waits, may_end = threading.Event(), threading.Event()
+    starting = threading.Thread(target=subprocess.run, args=(["true"],))
+    with mock.patch("os.read", held):
+        starting.start()
+        waits.wait(60)
+        subprocess.run(["true"], check=True)
+        record(job, "meanwhile" if starting.is_alive() else "afterwards")
+        may_end.set()
+        starting.join()
 
 
 @handler("l.directory")

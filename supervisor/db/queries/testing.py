@@ -106,9 +106,11 @@ with moved as (
        and s.until > clock_timestamp() and s.until < {schema}.parked_at()
        and (%s::text is null or j.queue = %s::text)
     returning s.job_id, s.until),
-due as materialized (
-    select m.job_id, min(m.until) as at, {schema}.set_due(m.job_id, min(m.until)) as earlier
-      from moved m group by m.job_id)
+first as (  -- a wait that is over already was not moved
+    select m.job_id, least(min(m.until), (select min(o.until) from {schema}.step o
+                                           where o.job_id = m.job_id and o.state = 'waiting')) as at
+      from moved m group by m.job_id),
+due as materialized (select f.job_id, f.at, {schema}.set_due(f.job_id, f.at) as earlier from first f)
 update {schema}.job j
    set run_at = due.at
   from due

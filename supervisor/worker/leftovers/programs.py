@@ -127,7 +127,8 @@ def running() -> Run | None:
 def wrap_starts() -> None:
     """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
     popen: Any = subprocess.Popen
-    popen.__init__ = _marking(popen.__init__)
+    # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
+    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"])
     popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
     os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn), _marking(os.posix_spawnp)
     os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
