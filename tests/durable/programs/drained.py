@@ -257,4 +257,5 @@ def _time_passes():
     if (yield testing_sql.lanes(_SCHEMA, None)) or (yield testing_sql.pass_time(_SCHEMA, _AHEAD_S, None)):
         return True
     yield testing_sql.let_in(_SCHEMA)
-    return bool((yield testing_sql.lanes(_SCHEMA, None)))
+    # A pause that had a moment left has ended meanwhile. It has kept a retry from being brought forward.
+    return bool((yield testing_sql.lanes(_SCHEMA, None))) or (until is not None and until < _AHEAD_S)
