@@ -7,6 +7,7 @@ Elsewhere: one agent on a worker that dies (testing/test_pydantic_ai.py); jobs t
 import asyncio
 import itertools
 import re
+import threading
 import time
 from collections import Counter
 from datetime import timedelta
@@ -116,6 +117,33 @@ def test_each_run_of_an_agent_keeps_its_steps_its_ids_and_its_token(conn, togeth
     assert len({token for [token] in shop.tokens.values()}) == 2
     ids = [one for [one] in shop.ids.values()]
     assert len({run for run, _ in ids}) == len({conversation for _, conversation in ids}) == len(CUSTOMERS)
+
+
+def test_a_plain_tool_whose_run_is_cancelled_while_it_works_is_not_called_again(conn):
+    shop, began, cancelled = Shop(), threading.Event(), threading.Event()
+    agent, did = shop.agent(), shop.did
+
+    def slowly(*call):
+        if call == ("bob", "looked up") and not began.is_set():
+            began.set()
+            assert cancelled.wait(30)
+        did(*call)
+
+    async def fail_once():
+        if not cancelled.is_set():
+            await asyncio.to_thread(began.wait, 30)
+            asyncio.get_running_loop().call_later(0.1, cancelled.set)
+            raise ConnectionError
+
+    async def work(job):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(agent.run("bob"))
+            group.create_task(job.step("other", fail_once))
+
+    shop.did = slowly
+    as_handler(work).enqueue(conn)
+    assert [ran.event for ran in to_the_end(conn)] == ["failed", "done"]
+    assert shop.calls == calls_for(["bob"])
 
 
 def test_an_approval_lets_only_its_own_run_go_on(conn):

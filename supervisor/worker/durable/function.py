@@ -33,6 +33,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
+from supervisor.worker.durable.rest import awaits_thread
 from supervisor.worker.frameworks import atomic_blocks
 
 if TYPE_CHECKING:
@@ -191,6 +192,8 @@ class Invocation(NamedTuple):
         outer = inside_step.set(call)
         try:
             with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number), self._guard(()):
+                if call.in_series and not call.only_asks and _is_async(function):
+                    return await self._in_task()
                 return await (function(*self.of.args) if _is_async(function) else self._in_executor())
         finally:
             inside_step.reset(outer)
@@ -202,6 +205,19 @@ class Invocation(NamedTuple):
         if run.ends_on is None and not of_django:
             return _NO_BLOCK
         return step_writes.refused(run.job.kind, self.of.call.label, run.ends_on, of_django)
+
+    async def _in_task(self) -> Any:
+        """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
+        work = asyncio.Task(self.function(*self.of.args))  # past the task factory: it is no branch
+        try:
+            return await asyncio.shield(work)
+        except asyncio.CancelledError:
+            if not work.done() and not awaits_thread(work.get_coro()):
+                work.cancel()
+                return await work
+            self.of.steps.conductor.outliving.add(work)
+            work.add_done_callback(self._outlived)
+            raise
 
     async def _in_executor(self) -> Any:
         work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)

@@ -233,6 +233,11 @@ class BranchStates:
         return Counter(one.pool for one in self._all if one.thread is not None)
 
 
+def awaits_thread(coroutine: Any) -> bool:
+    """Whether the suspended *coroutine* waits for a thread of anyio."""
+    return any((frame := _frame(link)) and frame.f_code.co_name == _IN_THREAD for link in _chain(coroutine))
+
+
 def _is_meeting(frame: FrameType) -> bool:
     module = str(frame.f_globals.get("__name__"))
     starts = _MEETINGS.get(module) or _MEETINGS.get(module.partition(".")[0], ())
