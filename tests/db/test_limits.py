@@ -95,11 +95,6 @@ def test_an_escape_counts_as_python_would_write_it(db: Database, character: str)
 @pytest.mark.parametrize(
     "call",
     [
-        "enqueue(%s)",
-        "enqueue('k', queue => %s)",
-        "enqueue_many(jsonb_build_array('{\"kind\": \"k\"}'::jsonb, jsonb_build_object('kind', %s::text)))",
-        "enqueue_batch('[]', jsonb_build_object('kind', 'k', 'queue', %s::text))",
-        "add_schedule('s', %s, '0 8 * * *')",
         "publish(%s)",
         "close_need(%s)",
     ],

@@ -52,7 +52,8 @@ def test_a_slow_reader_of_the_log_stops_nothing(db: Database, service: Start, re
                 kills += 1
             one.send(signal.SIGHUP)
             if not FULL:  # the first kills fill the pipe, and fewer keep it full
-                time.sleep(0.1 if kills <= 20 else 1.0)
+                # On a slow machine, fewer write less than the reader takes.
+                time.sleep(1.0 if kills > 20 and time.monotonic() - began < 30 else 0.1)
             wait_until(lambda: workers_of(one), 10, "a worker is back")
         ended = time.monotonic()
         wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"] == 3, 10, "three workers are ready")

@@ -509,7 +509,6 @@ begin
            = '{skip,hold,object,object}'
        and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
        and 128 >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
-       and (enqueue.kind || enqueue.queue) collate "C" !~ E'[\\u0001- \\u007f-\\u00a0\\u1680\\u2000-\\u205f\\u3000]'
        and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
        and enqueue.priority between -100 and 100 then
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers)
@@ -526,8 +525,7 @@ begin
         enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at,
         enqueue.run_at is not null and enqueue.delay is not null, enqueue.max_attempts, enqueue.max_crashes,
         extract(epoch from enqueue.timeout)::float8, enqueue.unique_key, enqueue.on_conflict, enqueue.headers);
-    v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8),
-                          {schema}.name_problem('kind', enqueue.kind), {schema}.name_problem('queue', enqueue.queue));
+    v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
     v_more := num_nonnulls(
         enqueue.ordering_key, nullif(enqueue.on_dead, 'next'), enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key,
         enqueue.rate_limit, enqueue.rate_period, enqueue.after, nullif(enqueue.after_failed, 'hold'), enqueue.unique_for,
@@ -659,14 +657,7 @@ begin
      order by e.ordinality limit 1;
     if v_problem is null then
         enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
-        -- Names are few, so each is checked once.
-        select 'job ' || n.ord || ': ' || n.problem, n.plain into v_problem, v_plain
-          from (select min(e.ordinality) as ord,
-                       coalesce({schema}.name_problem('kind', e.value ->> 'kind'), {schema}.name_problem('queue', e.value ->> 'queue')) as problem,
-                       bool_and(bool_and(e.value - c_plain = '{}')) over () as plain
-                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
-                 group by e.value ->> 'kind', e.value ->> 'queue') n
-         order by n.problem is null, n.ord limit 1;
+        v_plain := not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value - c_plain <> '{}');
         if not v_plain then
             perform {schema}.warn_of_unknown(enqueue_many.jobs);
             v_more := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_more);
@@ -902,7 +893,7 @@ begin
         {schema}.problem(c.kind, coalesce(enqueue_batch.callback -> 'payload', '{}'), c.queue, c.priority, v_run_at,
                          c.run_at is not null and c.delay is not null, c.max_attempts, c.max_crashes, c.timeout, c.unique_key,
                          coalesce(c.on_conflict, 'skip'), coalesce(enqueue_batch.callback -> 'headers', '{}')),
-        {schema}.delay_problem(c.delay), {schema}.name_problem('kind', c.kind), {schema}.name_problem('queue', c.queue),
+        {schema}.delay_problem(c.delay),
         {schema}.options_problem(c.unique_key, c.ordering_key, c.on_dead, c.concurrency_key, c.concurrency_limit, c.rate_key,
                                  c.rate_limit, c.rate_period, c.after, c.after_failed, c.unique_for, c.unique_states, c.start_within,
                                  c.rate_cost, c.fair_key, c.fair_weight),

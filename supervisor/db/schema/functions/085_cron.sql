@@ -477,7 +477,6 @@ begin
         {schema}.options_problem(o.unique_key, o.ordering_key, o.on_dead, o.concurrency_key, o.concurrency_limit, o.rate_key,
                                  o.rate_limit, o.rate_period, null, null, o.unique_for, o.unique_states, o.start_within,
                                  o.rate_cost, o.fair_key, o.fair_weight),
-        {schema}.name_problem('kind', add_schedule.kind), {schema}.name_problem('queue', o.queue),
         {schema}.size_problem('payload', add_schedule.payload::text, 16384));
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
