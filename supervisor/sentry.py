@@ -16,7 +16,9 @@ the extra `sentry`.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import nullcontext
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
@@ -44,6 +46,9 @@ _ORIGIN: Final = "auto.queue.pg_supervisor"
 _HAS_TRANSACTIONS: Final = sentry_sdk.VERSION.startswith("2.")
 _scopes: Final[ContextVar[dict[int, Scope]]] = ContextVar("sentry_scopes")
 """The scopes of the runs of this context, by job. A failed attempt is reported after its scope has ended."""
+_has_sent: Final = threading.Event()
+_first: Final = threading.Lock()
+"""For its first event Sentry lists all installed packages. Threads that all do so at once outlast a hook's limit."""
 
 
 class SupervisorIntegration(Integration):
@@ -141,9 +146,10 @@ def _capture(job: Job, error: BaseException) -> None:
     if scope is None:  # the payload did not fit, so the handler was not called
         scope = sentry_sdk.get_isolation_scope().fork()
         _describe(scope, job)
-    with use_isolation_scope(scope), sentry_sdk.new_scope() as inner:
+    with nullcontext() if _has_sent.is_set() else _first, use_isolation_scope(scope), sentry_sdk.new_scope() as inner:
         inner.add_event_processor(_unhandled)
         sentry_sdk.capture_exception(error)
+    _has_sent.set()
 
 
 class _BeforeSend:

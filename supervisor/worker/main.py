@@ -91,6 +91,8 @@ from supervisor.worker.transactions import Transactions
 _TICK_S: Final = 0.25
 _MORE_EVERY_S: Final = 0.02
 _CUT_GRACE_S: Final = 0.5
+_LAST_STORE_S: Final = 0.7
+"""With that grace, less than the parent waits before it kills: the worker has still to say what it could not store."""
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
 _LEAST_EXIT_S: Final = 0.5
@@ -531,7 +533,7 @@ class Worker:
             self._drain_deadline = time.monotonic() + _CUT_GRACE_S
             await self._wait_while(lambda: bool(self._executor.running))
         self._claim_loop.close()
-        store_until = max(self._drain_deadline or 0.0, time.monotonic()) + 1.0
+        store_until = max(self._drain_deadline or 0.0, time.monotonic()) + _LAST_STORE_S
         try:
             async with asyncio.timeout_at(asyncio.get_running_loop().time() + remaining(store_until)):
                 await claim_loop

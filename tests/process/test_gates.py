@@ -106,7 +106,8 @@ def test_jobs_of_a_key_run_in_order_and_one_at_a_time_whoever_adds_them_and_whoe
 ) -> None:
     """Many processes, 50 keys, two supervisors, SIGKILLs of workers; some transactions stay open, some are undone."""
     db.execute(ASKED)
-    services = [service(name=name, **QUICK) for name in ("one", "two")]
+    # No lease passes meanwhile: a job that is interrupted for that leaves no note of its end.
+    services = [service(name=name, **{**QUICK, "lease_s": 30.0}) for name in ("one", "two")]
     began = time.monotonic()
     with killing(db, services, KILLS, 0.5 if FULL else 0.2) as killed:
         producers = [
