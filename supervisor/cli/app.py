@@ -10,10 +10,9 @@ prints a traceback. An address given as an option does not stay on the command l
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
-from typer.exceptions import TyperException
 
 from supervisor.cli import debezium as debezium_commands
 from supervisor.cli import keys as key_commands
@@ -56,6 +55,9 @@ queues = typer.Typer(
     no_args_is_help=True,
     help="Pause queues; limit how many of their jobs run at once or start in a period.",
 )
+
+# The base of the parser's errors. It is click's in older releases of typer, and typer's own in newer ones.
+_ParserError: Any = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][-1]
 
 _ADDRESSES = {
     "--database-url": "SUPERVISOR_DATABASE_URL",
@@ -153,7 +155,7 @@ def run(words: Sequence[str] | None, program: str) -> int:
         code = app(args=words, prog_name=program, standalone_mode=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else exit_codes.OK
-    except TyperException as error:
+    except _ParserError as error:
         if type(error).__name__ == "NoArgsIsHelpError":  # the help has been printed
             return exit_codes.USAGE
         command = getattr(getattr(error, "ctx", None), "command_path", program)

@@ -12,6 +12,7 @@ from typing import Any, Final
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.lean_structlog import structlog
 
+_EVENT_WIDTH: Final = 28
 _OF_SEVERAL_LINES: Final = ("exception", "stack")
 _UNQUOTED: Final = ("event", "level", "timestamp", "logger", "logger_name")
 
@@ -31,7 +32,9 @@ class ConsoleLine:
 
     def __init__(self, *, colors: bool) -> None:
         self._render = structlog.dev.ConsoleRenderer(
-            colors=colors, exception_formatter=structlog.dev.plain_traceback, pad_event_to=28
+            _EVENT_WIDTH,  # by position: its keyword differs between releases of structlog
+            colors=colors,
+            exception_formatter=structlog.dev.plain_traceback,
         )
 
     def __call__(self, logger: Any, method: str, fields: MutableMapping[str, Any]) -> str:

@@ -45,7 +45,6 @@ def _prepare() -> None:
     """Do once what each command would do anew with the same result: a third of the start of a service."""
     from pydantic_settings import EnvSettingsSource
     from typer import main as typer_main
-    from typer.core import TyperArgument, TyperOption
 
     from supervisor.cli.app import app
     from supervisor.db import statements
@@ -53,14 +52,15 @@ def _prepare() -> None:
     from supervisor.settings import Settings
 
     for name in _IMPORTED_LATE:
-        importlib.import_module(name)
+        with contextlib.suppress(ModuleNotFoundError):  # not in every release of its library
+            importlib.import_module(name)
     build, built = typer_main.get_command, typer_main.get_command(app)
     typer_main.get_command = lambda wanted: built if wanted is app else build(wanted)
     groups = [built]
     for group in groups:
         groups += getattr(group, "commands", {}).values()
         for parameter in group.params:
-            if isinstance(parameter, (TyperArgument, TyperOption)):
+            if hasattr(parameter, "get_runtime_param"):  # newer releases of typer
                 parameter.get_runtime_param()  # the parameter keeps it
     look = EnvSettingsSource._field_is_complex
     source = EnvSettingsSource(Settings)
