@@ -32,7 +32,7 @@ from bench.stats import Summary, percentile
 from bench.waiting import let_wait
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import ClaimedJob, Lane, Mark
+from supervisor.model.claims import Ack, ClaimedJob, Lane, Mark
 from supervisor.worker.lane_marks import LaneMarks
 
 HELP: Final = "a claim behind 100,000 jobs that may not run (gates, steps, paused, limited), against one without"
@@ -215,7 +215,7 @@ class Claimer:
 
     async def _send(self, limit: int) -> None:
         lanes, marks, lookback_s = self._marks.plan()
-        acks = [worker_sql.Ack(job.id, job.token, 0.0) for job in self._held]
+        acks = [Ack(job.id, job.token, 0.0) for job in self._held]
         answer = await worker_sql.work(
             self._conn, SCHEMA, session=self._session, acks=acks, keep=1, lanes=lanes, marks=marks, limit=limit,
             lookback_s=lookback_s,

@@ -29,7 +29,7 @@ from bench.pgbench import CLAIM, TABLE
 from bench.stats import percentile
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 
 STEPS: Final = ("notice", "wake", "trip", "claim", "work", "by id")
 _WARM: Final = 10

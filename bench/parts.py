@@ -25,8 +25,8 @@ from bench.emptying import add
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Lane, Mark
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.durable.store import Store

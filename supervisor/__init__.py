@@ -42,10 +42,10 @@ from supervisor.attached import supervisor_service  # noqa: E402
 from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many  # noqa: E402
 from supervisor.client.forecasts import Forecast, forecast  # noqa: E402
 from supervisor.client.inbox import inbox  # noqa: E402
-from supervisor.client.job_commands import answer_step, cancel_jobs, release_order, retry_jobs  # noqa: E402
 from supervisor.client.publish import NewEvent, Published, publish, publish_many  # noqa: E402
 from supervisor.client.results import Results, result_of  # noqa: E402
 from supervisor.client.signals import signal  # noqa: E402
+from supervisor.control.jobs import answer_step, cancel_jobs, release_order, retry_jobs  # noqa: E402
 from supervisor.handler import Handler, Job, handler  # noqa: E402
 from supervisor.model.backoff import Backoff  # noqa: E402
 from supervisor.model.batch import Batch  # noqa: E402

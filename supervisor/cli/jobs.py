@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from rich.table import Table
 
     from supervisor.cli.error_report import CommandFailed
+    from supervisor.control.story import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.model.forecast import Forecast
-    from supervisor.story import HandlerStep
 
 STATUSES = ("queued", "running", "done", "dead", "cancelled")
 
@@ -105,11 +105,11 @@ def show(
     """Show one job in full: its payload, its times, and the errors of its attempts."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
+    from supervisor.control.story import steps_of
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import operator as operator_sql
-    from supervisor.story import steps_of
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:

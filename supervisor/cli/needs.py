@@ -17,7 +17,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     """List the needs that are away, or were recently. All others work."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.needs import needs
+    from supervisor.control.needs import needs
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
@@ -61,7 +61,7 @@ def close(
     from supervisor.cli.common import connection, load
     from supervisor.cli.queues import user_name
     from supervisor.cli.selection import read_length
-    from supervisor.needs import MAX_CLOSED_S, close_need
+    from supervisor.control.needs import MAX_CLOSED_S, close_need
 
     for_s = read_length("--for", for_, MAX_CLOSED_S)
     settings = load(database_url=database_url, schema=schema)
@@ -84,7 +84,7 @@ def open_(
     """Open a need, so that its jobs run. If it is still away, it closes again."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.needs import open_need
+    from supervisor.control.needs import open_need
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:

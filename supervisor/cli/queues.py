@@ -88,7 +88,7 @@ def pause(
     as_json: Json = False,
 ) -> None:
     """Pause a queue: no more jobs are claimed. Running jobs go on, and jobs can be added."""
-    from supervisor.queues import check_settings, pause_queue
+    from supervisor.control.queues import check_settings, pause_queue
 
     who = by if by is not None else user_name()
     check_settings(queue, by=who)
@@ -106,7 +106,7 @@ def resume(
     as_json: Json = False,
 ) -> None:
     """Let workers claim from a paused queue again."""
-    from supervisor.queues import check_settings, resume_queue
+    from supervisor.control.queues import check_settings, resume_queue
 
     check_settings(queue)
     _send(
@@ -141,7 +141,7 @@ def set_(
     """Limit a queue. Jobs that already run count too, and none of them is interrupted."""
     from supervisor.cli import output
     from supervisor.cli.error_report import wrong_use
-    from supervisor.queues import check_settings, read_rate, set_queue
+    from supervisor.control.queues import check_settings, read_rate, set_queue
 
     if max_running is None and max_per_worker is None and rate is None:
         raise wrong_use("nothing to set:", "give --max-running, --max-per-worker or --rate")
@@ -181,7 +181,7 @@ def unset(
     """Remove a queue's limits. A paused queue stays paused."""
     from typing import cast
 
-    from supervisor.queues import What, check_settings, unset_queue
+    from supervisor.control.queues import What, check_settings, unset_queue
 
     check_settings(queue, what=what)
     named = "limit" if what is None else what

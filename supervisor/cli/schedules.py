@@ -94,8 +94,8 @@ def add(
     as_json: Json = False,
 ) -> None:
     """Add an entry for an existing handler, for instance one for each customer, or change it."""
+    from supervisor.control.schedules import add_schedule, read_missed
     from supervisor.model.payload import check_json
-    from supervisor.schedules import add_schedule, read_missed
 
     arguments = check_json(payload)
     most = read_missed(missed)
@@ -119,7 +119,7 @@ def remove(
     """Remove an entry that was added. Entries that a handler declares can be paused instead."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.schedules import check_command, remove_schedule
+    from supervisor.control.schedules import check_command, remove_schedule
 
     check_command(name)
     settings = load(database_url=database_url, schema=schema)
@@ -141,7 +141,7 @@ def pause(
     as_json: Json = False,
 ) -> None:
     """Pause an entry: it adds no jobs until it is resumed. Runs during the pause do not count as missed."""
-    from supervisor.schedules import check_command, pause_schedule
+    from supervisor.control.schedules import check_command, pause_schedule
 
     who = _by(by)
     check_command(name, by=who)
@@ -159,7 +159,7 @@ def resume(
     as_json: Json = False,
 ) -> None:
     """Resume a paused entry. It adds jobs again from its next run on."""
-    from supervisor.schedules import check_command, resume_schedule
+    from supervisor.control.schedules import check_command, resume_schedule
 
     check_command(name)
     _send(
@@ -179,7 +179,7 @@ def run(
     """Add a job of an entry now, even if the entry is paused. The planned runs stay as they are."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.schedules import check_command, run_schedule
+    from supervisor.control.schedules import check_command, run_schedule
 
     who = _by(by)
     check_command(name, by=who)
@@ -218,7 +218,7 @@ def set_(
 ) -> None:
     """Set when an entry runs, in place of what its handler declares. This stays until `unset`, also after a deploy."""
     from supervisor.cli.error_report import wrong_use
-    from supervisor.schedules import check_command, read_missed, set_schedule
+    from supervisor.control.schedules import check_command, read_missed, set_schedule
 
     if cron is None and tz is None and missed is None:
         raise wrong_use("nothing to set:", "give --cron, --tz or --missed")
@@ -243,7 +243,7 @@ def unset(
     as_json: Json = False,
 ) -> None:
     """Let the handler's own settings apply again. A paused entry stays paused."""
-    from supervisor.schedules import check_command, unset_schedule
+    from supervisor.control.schedules import check_command, unset_schedule
 
     check_command(name)
     _send(
@@ -293,7 +293,7 @@ def _read(conn: Connection, schema: str, name: str) -> Schedule | None:
 
 
 def _document(one: Schedule, runs: int) -> dict[str, Any]:
-    from supervisor.schedules import missed_word, next_runs
+    from supervisor.control.schedules import missed_word, next_runs
 
     made = {key: value for key, value in one._asdict().items() if key != "now"}
     words = {"missed": missed_word(one.missed), "defined_missed": missed_word(one.defined_missed)}
@@ -301,7 +301,7 @@ def _document(one: Schedule, runs: int) -> dict[str, Any]:
 
 
 def _next(one: Schedule, runs: int) -> str | None:
-    from supervisor.schedules import next_runs
+    from supervisor.control.schedules import next_runs
 
     found = [f"{run:%Y-%m-%d %H:%M:%S %z}" for run in next_runs(one, runs)]
     return "\n".join(found) or None
@@ -316,7 +316,7 @@ def _state(one: Schedule) -> str:
 
 
 def _missed(missed: int) -> str:
-    from supervisor.schedules import missed_word
+    from supervisor.control.schedules import missed_word
 
     return missed_word(missed)
 

@@ -57,7 +57,7 @@ def answer(
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
-    from supervisor.client.job_commands import answer_step
+    from supervisor.control.jobs import answer_step
     from supervisor.db.queries import operator as operator_sql
 
     if again == (value is not None):

@@ -10,7 +10,7 @@ from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.story import Story
+    from supervisor.control.story import Story
 
 
 _MOST_OF_ERROR = 2000
@@ -26,8 +26,8 @@ def story(
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
+    from supervisor.control.story import tell
     from supervisor.db.queries import operator as operator_sql
-    from supervisor.story import tell
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:

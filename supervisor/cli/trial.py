@@ -1,6 +1,6 @@
 """`supervisor jobs retry` with --rehearse or --canary: test a retry, or begin it with a few jobs.
 
-Elsewhere: the rehearsal (rehearsal.py); the rounds of a canary (client/canary.py); the command (job_commands.py).
+Elsewhere: the rehearsal (rehearsal/); the rounds of a canary (control/canary.py); the command (job_commands.py).
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, sha
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection
-    from supervisor.client.canary import LOOK_EVERY_S, Canary
+    from supervisor.control.canary import LOOK_EVERY_S, Canary
 
     schema = settings.schema_
     screen = output.console(stderr=True)

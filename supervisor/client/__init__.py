@@ -1,4 +1,4 @@
-"""What an application calls: enqueueing, results, commands for jobs, events.
+"""What an application calls: enqueueing, results, signals, events.
 
 The names listed here are public names of the package.
 """

@@ -18,6 +18,9 @@ from starlette.datastructures import QueryParams
 
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control.needs import close_need, open_need
+from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
+from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
@@ -29,10 +32,7 @@ from supervisor.db.queries.operator import Filter
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
 from supervisor.model.payload import encode_value, parse_json
 from supervisor.model.steps import MAX_STEP_BYTES
-from supervisor.needs import close_need, open_need
-from supervisor.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.runtime.log import get_logger
-from supervisor.schedules import pause_schedule, resume_schedule, run_schedule
 
 COMMANDS: Final = ("retry", "cancel", "force", "reschedule", "release", "answer")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")

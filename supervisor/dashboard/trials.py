@@ -6,7 +6,7 @@
 Always true: there is one trial per failure at a time. A canary ends with the dashboard's process: the jobs that it has
 not retried stay dead.
 
-Elsewhere: rehearsing (rehearsal.py); the rounds of a canary (client/canary.py).
+Elsewhere: rehearsing (rehearsal/); the rounds of a canary (control/canary.py).
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import Any, Final
 from supervisor import rehearsal
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.client.canary import LOOK_EVERY_S, Canary
+from supervisor.control.canary import LOOK_EVERY_S, Canary
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn

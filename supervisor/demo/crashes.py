@@ -16,6 +16,7 @@ from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.demo import SCHEMA, Held
 from supervisor.demo.setup import BATCH, LEASE_S, REAP_EVERY_S, SLACK_S, Setup, new_jobs
+from supervisor.model.claims import Lane, Mark
 
 _CHANCES: Final = 4
 _MOST_CHANCES: Final = 12
@@ -114,8 +115,8 @@ class Deaths:
                     SCHEMA,
                     session=session,
                     keep=1,
-                    lanes=[worker_sql.Lane("default", 0)],
-                    marks=[worker_sql.Mark()],
+                    lanes=[Lane("default", 0)],
+                    marks=[Mark()],
                     limit=BATCH,
                 )
         finally:

@@ -31,8 +31,9 @@ from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters, cancel_jobs
-from supervisor import queues as queue_commands
-from supervisor import schedules as schedule_commands
+from supervisor.control import queues as queue_commands
+from supervisor.control import schedules as schedule_commands
+from supervisor.control.story import tell
 from supervisor.db.queries import job_commands, operator, status
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
@@ -41,7 +42,6 @@ from supervisor.django.models import Job, Queue, Schedule, Status
 from supervisor.errors import SupervisorError
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.formatting import clean, first_line, length, rate
-from supervisor.story import tell
 
 if TYPE_CHECKING:
     Base = admin.ModelAdmin[Any]

@@ -21,7 +21,7 @@ Each decorator registers its function in this process. A process that only enque
 Always true: what a start hook has made reaches functions as a parameter whose default is `hook.provided`. Such a
 parameter is never part of a payload. A middleware cannot call a handler twice, because it only yields.
 
-Elsewhere: when hooks run (worker/hooks.py); hooks in the tests of applications (testing/hooks.py).
+Elsewhere: when hooks run (worker/hooks.py); hooks in the tests of applications (inline/hooks.py).
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ the worker itself cancels a handler (timeout, drain, lost lease), it makes an Ou
 Always true: making an Outcome never raises, even if the exception cannot be printed. Its texts fit the database: no
 NUL, no surrogates, 8 KiB at most. They hold no password that `secrets.mask` recognises.
 
-Elsewhere: what an event does to the job (testing/transitions.py); the wait (backoff.py, retry_on.py).
+Elsewhere: what an event does to the job (model/transitions.py); the wait (backoff.py, retry_on.py).
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ class Outcome:
     """How one run ended, ready to be written.
 
     Attributes:
-        event: An event word of the database's `settle` (SETTLE_EVENTS in testing/transitions.py).
+        event: An event word of the database's `settle` (SETTLE_EVENTS in model/transitions.py).
         error: A text for people, with several lines; None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
         reason: A word from a small fixed set: error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt,

@@ -11,14 +11,14 @@
 Always true: payloads are encoded and decoded, and outcomes and retries are decided, by the code of the service. Nothing
 here commits, so the caller's rollback undoes everything.
 
-Elsewhere: how a handler is run (perform.py); where its steps are stored (job_services.py); how `run` predicts the
+Elsewhere: how a handler is run (inline/); how `run` predicts the
 record (run.py); the statements (supervisor/db/queries/testing.py); the page for users (docs/testing.md).
 """
 
+from supervisor.inline.due_jobs import drain
+from supervisor.inline.hooks import provide
+from supervisor.inline.ran import Ran
 from supervisor.testing.assertions import EnqueuedJob, assert_enqueued
-from supervisor.testing.due_jobs import drain
-from supervisor.testing.hooks import provide
-from supervisor.testing.ran import Ran
 from supervisor.testing.run import run, run_async, run_job, run_job_async
 from supervisor.testing.survives import survives
 

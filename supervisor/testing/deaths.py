@@ -16,18 +16,18 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from supervisor.inline.due_jobs import Runs
+from supervisor.inline.job_services import OnConnection, on_connection
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import current_step
-from supervisor.testing.due_jobs import Runs
-from supervisor.testing.job_services import OnConnection, on_connection
 from supervisor.worker.durable.call import CANCELLED
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
-    from supervisor.db.queries.worker import ClaimedJob
+    from supervisor.inline.perform import Performance
+    from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.perform import Performance
     from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
 

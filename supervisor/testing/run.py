@@ -1,6 +1,6 @@
 """Run one handler without a database, and predict how the service would record the run.
 
-Counts and waits come from transitions.py and model/backoff.py. The package's own tests compare both with the database.
+Counts and waits come from model/transitions.py and model/backoff.py. Tests compare both with the database.
 """
 
 from __future__ import annotations
@@ -8,15 +8,15 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, ParamSpec
 
-from supervisor.db.queries.worker import ClaimedJob
+from supervisor.inline.job_services import OneRun, without_database
+from supervisor.inline.perform import Performance
+from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff, jitter_range
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
 from supervisor.model.outcome import Outcome
-from supervisor.testing.job_services import OneRun, without_database
-from supervisor.testing.perform import Performance
-from supervisor.testing.ran import Ran
-from supervisor.testing.transitions import JobEvent, Status, apply
+from supervisor.model.transitions import JobEvent, Status, apply
 from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@
 
 Each of these trials begins with the same database: on a connection in a transaction, all of it is undone afterwards.
 
-Elsewhere: how a process dies (deaths.py); running the jobs (due_jobs.py); the page for users (docs/testing.md).
+Elsewhere: how a process dies (deaths.py); running the jobs (inline/due_jobs.py); the page for users (docs/testing.md).
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from supervisor.client.signals import signal
 from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
+from supervisor.inline.due_jobs import CallOfTest, carry_out
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.testing.deaths import DeathPlan, MortalRuns
-from supervisor.testing.due_jobs import CallOfTest, carry_out
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.steps import EndOfJob
+    from supervisor.inline.due_jobs import Actions
+    from supervisor.inline.ran import Ran
     from supervisor.model.new_job import NewJob
-    from supervisor.testing.due_jobs import Actions
-    from supervisor.testing.ran import Ran
 
 _MOST_RUNS: Final = 10_000
 

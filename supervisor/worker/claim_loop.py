@@ -24,9 +24,9 @@ from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import ClaimedJob, SettledJob, WorkAnswer
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
+from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer
 from supervisor.model.outcome import Outcome
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
@@ -398,7 +398,7 @@ class ClaimLoop:
         self._on_short(None, True, False)
         return True
 
-    def _plan(self, suspect: bool) -> tuple[list[worker_sql.Lane], list[worker_sql.Mark], float]:
+    def _plan(self, suspect: bool) -> tuple[list[Lane], list[Mark], float]:
         return self._marks.plan_suspects() if suspect else self._marks.plan()
 
     def _claimed_suspect(self, answer: WorkAnswer, sent: float) -> None:
@@ -417,7 +417,7 @@ class ClaimLoop:
             else:
                 self._release_claimed(answer.jobs)
 
-    def _claimed(self, lanes: list[worker_sql.Lane], answer: WorkAnswer, lookback_s: float) -> None:
+    def _claimed(self, lanes: list[Lane], answer: WorkAnswer, lookback_s: float) -> None:
         self._marks.learn(lanes, answer, lookback_s)
         if answer.short:
             self._counts.found_nothing()

@@ -33,9 +33,9 @@ from collections.abc import Callable, Mapping, Set
 from functools import partial
 from typing import Protocol
 
-from supervisor.db.queries.worker import ClaimedJob
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome

@@ -28,9 +28,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
-from supervisor.db.queries.worker import ClaimedJob
 from supervisor.errors import LeaseLost
 from supervisor.model import job as context
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged

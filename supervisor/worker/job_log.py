@@ -21,7 +21,7 @@ jobs. The story of a job is complete in any case, because the database keeps its
 
 from typing import Final
 
-from supervisor.db.queries.worker import SettledJob
+from supervisor.model.claims import SettledJob
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.worker.run import Run
 

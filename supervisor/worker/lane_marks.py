@@ -38,7 +38,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from supervisor.db.queries.worker import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
+from supervisor.model.claims import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
 
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1

@@ -39,8 +39,8 @@ import uvloop
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
-from supervisor.db.queries.worker import Lane, Mark, mark_at
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler, registry
 from supervisor.model.hooks import StartHook, hooks
 from supervisor.runtime import exit_codes, log

@@ -20,9 +20,9 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries.needs import Evidence
-from supervisor.db.queries.worker import ClaimedJob
 from supervisor.db.schema.constants import NEED_HEADER
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run

@@ -28,10 +28,10 @@ from typing import Any, Final
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import SettledJob, Settlement, WorkAnswer
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
+from supervisor.model.claims import SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import Outcome
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings

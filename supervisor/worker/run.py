@@ -26,9 +26,9 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
-from supervisor.db.queries.worker import Ack, ClaimedJob
 from supervisor.db.schema.constants import WANTED_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
+from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing

@@ -21,8 +21,8 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries.dashboard import Search
 from supervisor.db.queries.operator import Filter
 from supervisor.db.queries.status import PLANS
-from supervisor.db.queries.worker import Lane
 from supervisor.db.statements import statement
+from supervisor.model.claims import Lane
 from tests.support import proc
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.client.canary import Canary
+from supervisor.control.canary import Canary
 from supervisor.db.queries.steps import Wait
 from tests.support.database import Database
 from tests.support.jobs import dead
@@ -60,7 +60,7 @@ def test_a_job_that_has_not_got_through_begins_no_round(db: Database, what: str,
 
 
 def test_a_round_that_does_not_move_says_where_to_look(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("supervisor.client.canary._STILL_S", 0.0)
+    monkeypatch.setattr("supervisor.control.canary._STILL_S", 0.0)
     canary = Canary([dead(db, "mail")[0]], 1.0)
     PsycopgAdapter(db.connect()).run(canary.go_on(db.schema))
     assert "`supervisor status` shows" in canary.text

@@ -10,7 +10,7 @@ import pytest
 from supervisor import handler
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import ClaimedJob, Lane, Mark
+from supervisor.model.claims import ClaimedJob, Lane, Mark
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.inside import worker

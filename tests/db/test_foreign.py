@@ -8,8 +8,9 @@ import pytest
 
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.parent import leased_of, sweep_ended
-from supervisor.db.queries.worker import Lane, Mark, epoch_us, numbers, quoted
+from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
+from supervisor.model.claims import Lane, Mark, epoch_us
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.worker.lane_marks import LaneMarks
 from tests.db.shared import own_db, shares_db

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from supervisor.worker import lane_marks
 from supervisor.worker.lane_marks import LaneMarks
 from tests.support.database import Database

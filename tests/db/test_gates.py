@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.worker import Lane
+from supervisor.model.claims import Lane
 from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import Explained, as_large_as, buffers, faults, nodes
 from tests.support.database import Database

@@ -5,10 +5,11 @@ from collections.abc import Iterator
 import pytest
 
 from supervisor.db import statements
-from supervisor.db.queries.worker import Ack, with_results
+from supervisor.db.queries.worker import with_results
 from supervisor.db.schema import job_columns
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.statements import statement
+from supervisor.model.claims import Ack
 from tests.support.database import Database
 from tests.support.queue import Holder
 

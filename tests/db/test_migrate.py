@@ -148,7 +148,7 @@ def test_a_name_that_needs_thinking_about_is_refused_before_anything_is_sent(can
 @shares_db
 def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, name: str) -> None:
     """B40: names are values, in arrays, notifications and registries alike."""
-    from supervisor.db.queries.worker import Lane
+    from supervisor.model.claims import Lane
 
     lane = Lane(name, 0)
     conn = db.connect()

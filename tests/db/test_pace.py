@@ -14,7 +14,7 @@ import time
 import psycopg
 import pytest
 
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.pace import most_in_a_period, starts_of

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from tests.db.test_plans import buffers, scans
 from tests.support.database import Database
 from tests.support.queue import new_session_id, open_session, work

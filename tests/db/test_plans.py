@@ -19,8 +19,9 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.queues import Counting
-from supervisor.db.queries.worker import Lane, Mark, numbers, quoted
+from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
+from supervisor.model.claims import Lane, Mark
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.queue import Conn, Held, move_session, new_session_id, open_session, settle, sweep, work

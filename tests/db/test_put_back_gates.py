@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.queries.worker import Mark
 from supervisor.db.statements import statement
+from supervisor.model.claims import Mark
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, let_in, look
 from tests.support.queue import Holder

@@ -12,9 +12,9 @@ import psycopg
 import pytest
 
 from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries.worker import Lane, Mark, numbers, quoted
-from supervisor.db.schema.constants import SUSPECTS
+from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
+from supervisor.model.claims import SUSPECTS, Lane, Mark
 from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import as_large_as, buffers
 from tests.support.database import Database

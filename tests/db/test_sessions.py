@@ -10,8 +10,7 @@ import pytest
 
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Ack, Lane, Mark
-from supervisor.db.schema.constants import SUSPECTS
+from supervisor.model.claims import SUSPECTS, Ack, Lane, Mark, Settlement
 from supervisor.model.outcome import Outcome
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -308,7 +307,7 @@ async def _end(conn: ServiceConnection, how: str, session: int, held: list[Held]
         acks = [Ack(job.id, job.token, 0.1) for job in held]
         return (await worker_sql.work(conn, "supervisor", session=session, acks=acks, keep=1)).acked
     if how == "settlements":
-        settlements = [worker_sql.Settlement(job.id, job.token, Outcome("released")) for job in held]
+        settlements = [Settlement(job.id, job.token, Outcome("released")) for job in held]
         done = await worker_sql.settle(
             conn, "supervisor", session=session, settlements=settlements, keep=1, unknown_limit_s=1.0
         )

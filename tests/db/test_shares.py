@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.db.queries.worker import Lane, Mark, WorkAnswer
+from supervisor.model.claims import Lane, Mark, WorkAnswer
 from supervisor.settings import parse_queues
 from supervisor.worker.lane_marks import AGEING_EVERY, LaneMarks
 from tests.db.test_plans import buffers

@@ -9,7 +9,7 @@ import pytest
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, connect
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Ack, Lane, Mark, Settlement
+from supervisor.model.claims import Ack, Lane, Mark, Settlement
 from supervisor.model.outcome import Outcome
 from tests.db.shared import shares_db
 from tests.support.database import Database

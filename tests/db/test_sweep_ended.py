@@ -2,7 +2,7 @@
 
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.parent import SweptSessions, sweep_ended
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
 from tests.support.sizes import FULL

@@ -11,7 +11,7 @@ import pytest
 import supervisor.parent.maintenance.sweeper as tender_module
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from supervisor.parent.maintenance.sweeper import REST_S, Sweeper, TickReport
 from supervisor.settings import Settings
 from tests.db.shared import shares_db

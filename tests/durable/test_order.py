@@ -9,7 +9,7 @@ from psycopg_pool import PoolTimeout
 
 from supervisor import Cancel, Job
 from supervisor.db.queries import testing as testing_sql
-from supervisor.testing import job_services
+from supervisor.inline import job_services
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 

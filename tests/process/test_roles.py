@@ -114,7 +114,7 @@ def test_a_service_does_all_its_work_as_a_worker(db: Database, roles: Roles, ser
 
 
 def _lane(queue: str) -> Any:
-    from supervisor.db.queries.worker import Lane
+    from supervisor.model.claims import Lane
 
     return Lane(queue, 0)
 

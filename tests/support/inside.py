@@ -13,8 +13,8 @@ from typing import Any
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.worker import Lane, Mark, mark_at
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import registry
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard

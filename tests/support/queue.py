@@ -18,20 +18,9 @@ import psycopg
 from supervisor import adapters
 from supervisor.db.queries import gathering
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
-from supervisor.db.queries.worker import (
-    EPOCH,
-    ClaimedJob,
-    Lane,
-    Mark,
-    UnfinishedLane,
-    WorkAnswer,
-    numbers,
-    quoted,
-    row_places,
-    texts,
-)
-from supervisor.db.schema.constants import SUSPECTS
+from supervisor.db.queries.worker import numbers, quoted, row_places, texts
 from supervisor.db.statements import statement
+from supervisor.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
 from tests.support.database import Database
 
 FUTURE = "infinity"

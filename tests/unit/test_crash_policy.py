@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.queries.worker import Settlement
+from supervisor.model.claims import Settlement
 from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
 from supervisor.parent.workers.exit_reasons import say_death
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState

@@ -13,9 +13,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from supervisor import Cron, handler
+from supervisor.control.schedules import check_command, missed_word, read_missed
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
-from supervisor.schedules import check_command, missed_word, read_missed
 from tests.support.sizes import FULL
 
 handler_module = importlib.import_module("supervisor.model.handler")

@@ -13,8 +13,8 @@ from typing import Any, cast
 import pytest
 
 from supervisor import Batch, Job, Snooze, handler
-from supervisor.db.queries.worker import ClaimedJob
 from supervisor.metrics import metrics
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard

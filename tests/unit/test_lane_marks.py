@@ -3,7 +3,7 @@
 import random
 from collections.abc import Sequence
 
-from supervisor.db.queries.worker import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
+from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
 from supervisor.worker.lane_marks import LOOKBACK_S, LaneMarks
 
 A, B, C = Lane("a", 0), Lane("a", 5), Lane("b", 0)

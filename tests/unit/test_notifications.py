@@ -4,8 +4,8 @@ import json
 from types import SimpleNamespace
 from typing import Any, cast
 
-from supervisor.db.queries.worker import Lane
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.notifications import Notifications
 
 NOW = 1_800_000_000.0

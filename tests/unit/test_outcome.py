@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from supervisor import Cancel, Retry, Snooze
 from supervisor.errors import PayloadInvalid, UnknownArguments, UnknownKind
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
-from supervisor.testing.transitions import SETTLE_EVENTS
+from supervisor.model.transitions import SETTLE_EVENTS
 
 
 def caught(exc: BaseException) -> BaseException:

@@ -11,9 +11,9 @@ from supervisor.db.queries.database_health import Depth, Depths, HolderKind, Sna
 from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gate, Gates
 from supervisor.db.queries.queues import QueueSettings
-from supervisor.db.queries.worker import Settlement
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
 from supervisor.metrics.gauges import FACTS
+from supervisor.model.claims import Settlement
 from supervisor.model.forecast import Load
 from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables, of_wanted

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.testing.transitions import JobEvent
+from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
 from supervisor.wire.scoreboard_layout import ENTRY, EVENTS, FAULT, HEADER
 from tests.support.sizes import FULL

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor.errors import IllegalMove
-from supervisor.testing.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
+from supervisor.model.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
 
 STARTS = [pair for pair in product(Status, JobEvent) if pair in TRANSITIONS]
 

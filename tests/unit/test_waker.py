@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from supervisor.db.queries.worker import Lane
+from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.runtime.clock import DbClock
 from supervisor.wire.messages import SetBack, Wake

@@ -5,6 +5,7 @@ Always true: it is one transaction, which locks the queues in the order of their
 
 from collections.abc import Mapping
 
+from supervisor.control.queues import pause_queue, resume_queue
 from supervisor.dashboard import parameters
 from supervisor.dashboard.actions import Done
 from supervisor.dashboard.error_pages import RequestRefused
@@ -12,7 +13,6 @@ from supervisor.dashboard.pages.queues import known, matching
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.queues import pause_queue, resume_queue
 from supervisor.runtime.log import get_logger
 
 log = get_logger("dashboard")

@@ -4,6 +4,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Final
 
+from supervisor.control.story import steps_of, tell
 from supervisor.dashboard.actions import FORCE_S
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
@@ -16,7 +17,6 @@ from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
-from supervisor.story import steps_of, tell
 
 MOST_SHOWN: Final = 256 * 1024
 """A payload or result that takes more bytes in the database is not shown."""

@@ -10,7 +10,7 @@ Always true: a filter does not reach jobs that were enqueued after `last_id` was
 20,000 rows, even if few of them match.
 
 Elsewhere: what a command does to a job (functions/080_operate.sql); the same filters as SQL functions, for other
-languages (functions/081_bulk.sql); the callers (client/job_commands.py, cli/job_commands.py, dashboard/actions.py).
+languages (functions/081_bulk.sql); the callers (control/jobs.py, cli/job_commands.py, dashboard/actions.py).
 """
 
 from __future__ import annotations

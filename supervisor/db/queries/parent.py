@@ -14,9 +14,10 @@ from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
 
 from supervisor.db.fetch import rows, value
-from supervisor.db.queries.worker import Lane, Mark, numbers, quoted, texts
+from supervisor.db.queries.worker import numbers, quoted, texts
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.statements import statement
+from supervisor.model.claims import Lane, Mark
 
 _MOST_LEASED: Final = 2000
 

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
 from supervisor.db.queries.steps import EndOfJob, noted, readable
-from supervisor.db.queries.worker import EPOCH, ClaimedJob, Lane, SettledJob, finishing, numbers
+from supervisor.db.queries.worker import finishing, numbers
 from supervisor.db.sending import array, ask, send
+from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation, Rows
     from supervisor.db.queries.steps import StepNote
-    from supervisor.db.queries.worker import Ack, Settlement
+    from supervisor.model.claims import Ack, Settlement
 
 _LEASE_S: Final = 3600.0
 KEEP_ALL: Final = 2

@@ -6,14 +6,13 @@ Rows and indexes hold the values that are defined here, so changing one needs a 
 from typing import Final, NamedTuple
 
 from supervisor.model.backoff import JITTER
+from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.steps import MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
-SUSPECTS: Final = 1000
-"""Added to the priority of a suspect, which gives it a lane of its own. A priority above half of it means a suspect."""
 
 GATES: Final = ("parents", "order", "concurrency", "rate")
 """What a job may wait for, in the order in which it passes them. `gated.gate` counts them from 1."""

@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.queues import QueueSettings
-from supervisor.db.queries.worker import Lane, Mark
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane, Mark
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.cancellations import Cancellations
 from supervisor.parent.dispatch.heartbeat import Heartbeat

@@ -10,7 +10,7 @@ services should run.
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
-from supervisor.db.queries.worker import Lane, Mark, epoch_us
+from supervisor.model.claims import Lane, Mark, epoch_us
 from supervisor.parent.kinds import Kinds
 from supervisor.wire import messages
 

@@ -17,8 +17,8 @@ from typing import Any
 
 from pydantic_core import from_json
 
-from supervisor.db.queries.worker import Lane
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.cancellations import Cancellations
 from supervisor.parent.dispatch.heartbeat import Heartbeat
 from supervisor.parent.dispatch.lanes import KnownLanes

@@ -17,7 +17,7 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from supervisor.parent.kinds import Kinds
 
 _LOOKBACK_S: Final = 1.0

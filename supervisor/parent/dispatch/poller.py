@@ -17,8 +17,8 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.worker import Mark
 from supervisor.metrics import metrics
+from supervisor.model.claims import Mark
 from supervisor.parent.dispatch.lanes import KnownLanes
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.waker import Waker

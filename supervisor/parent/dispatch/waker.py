@@ -23,8 +23,8 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from supervisor.db.queries.worker import Lane
 from supervisor.metrics import metrics
+from supervisor.model.claims import Lane
 from supervisor.runtime.clock import DbClock
 from supervisor.wire.messages import SetBack, Wake
 

@@ -32,7 +32,7 @@ jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from supervisor.db.queries.worker import Settlement
+from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 

@@ -25,9 +25,10 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Connection, SettledJob, Settlement
+from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
+from supervisor.model.claims import SettledJob, Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
 from supervisor.parent.workers.worker_process import WorkerProcess

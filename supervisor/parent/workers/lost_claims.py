@@ -19,7 +19,7 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.worker import Lane, Mark
+from supervisor.model.claims import Lane, Mark
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings

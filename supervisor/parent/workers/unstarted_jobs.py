@@ -22,8 +22,8 @@ from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.worker import Settlement
 from supervisor.metrics import metrics
+from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic

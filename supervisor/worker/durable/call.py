@@ -20,7 +20,7 @@ from supervisor.model.steps import MAX_STEP_BYTES, WAITS
 from supervisor.worker.durable.origin import NO_DIGEST
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.worker import ClaimedJob
+    from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
     from supervisor.worker.durable.branches import Branch
 

@@ -26,7 +26,7 @@ from supervisor.worker.durable.origin import NO_DIGEST, digest_of
 _IDS: Final = (str, int, UUID, Enum)
 _LOOPS: Final = ("FOR_ITER", "GET_ANEXT")
 _TAKES: Final = ("get", "get_nowait", "pop", "popleft")
-_OURS: Final = ("supervisor.worker.", "supervisor.testing.", "supervisor.model.")
+_OURS: Final = ("supervisor.worker.", "supervisor.inline.", "supervisor.testing.", "supervisor.model.")
 
 
 def digest_of_item(salt: int, package: str) -> str:

@@ -9,7 +9,7 @@ Always true: `store` returns only when its notes are stored, all or none. Every 
 has lost its job gets LeaseLost and stores nothing. If a run is cancelled while a step of it is being stored, it ends
 after that: the step has happened, and must not run again. A statement that is refused for good ends its job.
 
-Elsewhere: the statements (db/queries/steps.py); the stores of tests (testing/job_services.py).
+Elsewhere: the statements (db/queries/steps.py); the stores of tests (inline/job_services.py).
 """
 
 import asyncio

@@ -62,7 +62,7 @@ $fn$;
 -- move: end one run of a job, as the event says. Internal.
 --
 -- Only this function decides the new state after a run that did not succeed. Workers and the parents of dead workers
--- call it by settle, and the sweep calls it too. It follows the table TRANSITIONS in supervisor/testing/transitions.py;
+-- call it by settle, and the sweep calls it too. It follows the table TRANSITIONS in supervisor/model/transitions.py;
 -- a test compares the two. hold_jobs (049_needs.sql) is a faster form of one event.
 --
 -- Params   p_job: the row. The caller has locked it and has checked that it may change it.

@@ -16,21 +16,21 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, cast
 
 from supervisor.errors import UnknownKind
+from supervisor.inline import own_loop
+from supervisor.inline.hooks import call_in_thread, call_outside, concerning, provided
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
 from supervisor.model.outcome import Outcome
-from supervisor.testing import own_loop
-from supervisor.testing.hooks import call_in_thread, call_outside, concerning, provided
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.worker import ClaimedJob
+    from supervisor.inline.job_services import InTest
+    from supervisor.model.claims import ClaimedJob
     from supervisor.model.job import Lend
-    from supervisor.testing.job_services import InTest
     from supervisor.worker.job_services import Offers
     from supervisor.worker.transactions import FinishingTransaction
 

@@ -26,8 +26,8 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
+from supervisor.inline import own_loop
 from supervisor.model.handler import registry
-from supervisor.testing import own_loop
 from supervisor.worker.durable import children_store
 from supervisor.worker.durable.store import finish_on
 from supervisor.worker.job_services import Offers

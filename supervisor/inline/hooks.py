@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from supervisor.inline import own_loop
 from supervisor.model.hooks import Hook, Hooks, StartHook, hooks
-from supervisor.testing import own_loop
 from supervisor.worker.hooks import adopt
 
 if TYPE_CHECKING:

@@ -21,23 +21,23 @@ from supervisor import adapters
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.worker import SettledJob
 from supervisor.db.statements import queue_schema
+from supervisor.inline import own_loop
+from supervisor.inline.job_services import OnConnection, on_connection
+from supervisor.inline.perform import Performance
+from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff
+from supervisor.model.claims import SettledJob
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import Outcome
 from supervisor.model.payload import check_name
-from supervisor.testing import own_loop
-from supervisor.testing.job_services import OnConnection, on_connection
-from supervisor.testing.perform import Performance
-from supervisor.testing.ran import Ran
 from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.db.queries.worker import ClaimedJob
+    from supervisor.model.claims import ClaimedJob
     from supervisor.worker.job_services import Offers
 
 _ABORTED: Final = Outcome(

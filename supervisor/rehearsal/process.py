@@ -1,6 +1,6 @@
 """Run dead jobs in transactions that are rolled back, and say how each would end. A process of its own does this.
 
-    supervisor/rehearsal.py --ids--> this process: connect, refuse other connections, import the handlers
+    caller.py --ids--> this process: connect, refuse other connections, import the handlers
                                        begin --> retry the job --> claim it --> handler --> store its end --> roll back
                             <--a line for each job--
 
@@ -9,8 +9,8 @@ transactions are read-only, except for those here. Each of these has a row that 
 for handlers with `rehearse=True`, other connections are allowed. Once the handlers are imported, no file can be changed
 except in a directory for temporary files.
 
-Elsewhere: refusing connections (runtime/outside_calls.py) and changes of files (runtime/file_changes.py); what C
-libraries and programs do (runtime/unseen.py); how a handler is run (perform.py, due_jobs.py).
+Elsewhere: refusing connections (outside_calls.py) and changes of files (file_changes.py); what C
+libraries and programs do (unseen.py); how a handler is run (inline/).
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from supervisor import adapters
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
+from supervisor.inline.due_jobs import Actions, Runs, carry_out
+from supervisor.inline.job_services import OnConnection
 from supervisor.model.handler import registry
-from supervisor.runtime.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
-from supervisor.runtime.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
-from supervisor.runtime.unseen import Watch
-from supervisor.testing.due_jobs import Actions, Runs, carry_out
-from supervisor.testing.job_services import OnConnection
+from supervisor.rehearsal.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
+from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
+from supervisor.rehearsal.unseen import Watch
 from supervisor.worker.registry import import_handlers
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.worker import ClaimedJob
+    from supervisor.inline.ran import Ran
+    from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.testing.ran import Ran
     from supervisor.worker.job_services import Offers
 
 _USUAL_S: Final = 60.0

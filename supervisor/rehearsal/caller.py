@@ -1,6 +1,6 @@
 """Rehearse retries: find out how dead jobs would end, without a trace in the database.
 
-    rehearse(...) --jobs--> a process that runs them in transactions and rolls them back (testing/rehearsal.py)
+    rehearse(...) --jobs--> a process that runs them in transactions and rolls them back (process.py)
                   <--how each one ended--
 
 Always true: a job that kills the process, or that does not stop in time, is reported as such, and a new process goes on
@@ -199,7 +199,7 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
     scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
-        [interpreter(), "-m", "supervisor.testing.rehearsal"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [interpreter(), "-m", "supervisor.rehearsal.process"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert process.stdin is not None
     assert process.stdout is not None

@@ -1,0 +1,105 @@
+"""See what jobs lack while a provider is away; hold the jobs that need it, or let them run.
+
+    needs(conn)                                        # what is away, since when, and how many jobs wait
+    close_need(conn, "stripe", for_=timedelta(hours=2), by="ann")     # its maintenance begins
+    open_need(conn, "stripe")                          # it is over: do not wait for the next probe
+
+Each function accepts any connection that `enqueue` takes. With an async connection the caller awaits the answer. A
+change is part of the caller's transaction.
+
+Always true: bad input is refused before any statement is sent. A closed need never holds jobs for ever: after its time
+jobs probe.
+
+Elsewhere: the page for users (docs/outages.md); how a need closes by itself (db/schema/functions/049_needs.sql).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Final, overload
+
+from supervisor import adapters
+from supervisor.db.queries import needs as needs_sql
+from supervisor.db.queries.needs import Need
+from supervisor.db.sending import ask
+from supervisor.db.statements import queue_schema
+from supervisor.model.job_options import Seconds, check_seconds
+from supervisor.model.outcome import MAX_NEED_BYTES
+from supervisor.model.payload import check_name, check_text
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+
+__all__ = ["Need", "close_need", "needs", "open_need"]
+
+CLOSED_S: Final = 3600.0
+MAX_CLOSED_S: Final = 31 * 86_400.0
+_MAX_BY_BYTES: Final = 200
+
+
+@overload
+def needs(conn: UserConn, *, schema: str | None = None) -> list[Need]: ...
+@overload
+def needs(conn: AsyncUserConn, *, schema: str | None = None) -> Coroutine[None, None, list[Need]]: ...
+def needs(
+    conn: UserConn | AsyncUserConn, *, schema: str | None = None
+) -> list[Need] | Coroutine[None, None, list[Need]]:
+    """List what jobs lack or have lacked lately, by name. What is not listed works."""
+    return adapters.of(conn).run(needs_sql.listed(queue_schema(schema)))
+
+
+@overload
+def close_need(
+    conn: UserConn, name: str, *, for_: Seconds = CLOSED_S, by: str | None = None, schema: str | None = None
+) -> bool: ...
+@overload
+def close_need(
+    conn: AsyncUserConn, name: str, *, for_: Seconds = CLOSED_S, by: str | None = None, schema: str | None = None
+) -> Coroutine[None, None, bool]: ...
+def close_need(
+    conn: UserConn | AsyncUserConn,
+    name: str,
+    *,
+    for_: Seconds = CLOSED_S,
+    by: str | None = None,
+    schema: str | None = None,
+) -> bool | Coroutine[None, None, bool]:
+    """Hold the jobs that need *name*. Running jobs go on.
+
+    Args:
+        for_: For how long; seconds or a timedelta, up to 31 days. After that jobs probe, as after an outage.
+        by: Who closes it, for operators to see. The default is the database role.
+
+    Returns:
+        Whether it was open.
+
+    Raises:
+        InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent.
+        SchemaMissing: the database is not migrated.
+    """
+    check_name("name", name, MAX_NEED_BYTES)
+    for_s = check_seconds("for_", for_, MAX_CLOSED_S)
+    if by is not None:
+        check_text("by", by, max_bytes=_MAX_BY_BYTES)
+    return adapters.of(conn).run(_changed(queue_schema(schema), "close_need", name=name, for_s=for_s, by=by))
+
+
+@overload
+def open_need(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
+@overload
+def open_need(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[None, None, bool]: ...
+def open_need(
+    conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
+) -> bool | Coroutine[None, None, bool]:
+    """Admit all jobs that need *name*. If it is still away, their failures close it again. They cost no attempts.
+
+    Return whether it was closed or opening. Errors are those of `close_need`.
+    """
+    check_name("name", name, MAX_NEED_BYTES)
+    return adapters.of(conn).run(_changed(queue_schema(schema), "open_need", name=name))
+
+
+def _changed(schema: str, command: str, /, **arguments: object) -> Operation[bool]:
+    [row] = yield from ask(schema, command, **arguments)
+    return bool(row[0])

@@ -1,0 +1,254 @@
+"""Pause queues, or limit them: how many jobs run at one time, and how many start in a period.
+
+    pause_queue(conn, "email", by="ann")          # no more jobs are claimed; running jobs go on
+    resume_queue(conn, "email")
+    set_queue(conn, "email", max_running=5)       # applies to all workers together
+    set_queue(conn, "email", rate_limit=100, rate_period=60.0)
+    set_queue(conn, "video", max_per_worker=2)    # applies to each worker by itself
+    unset_queue(conn, "email")                    # or only one limit: what="rate", what="max_running"
+    queue_settings(conn)                          # every queue that has settings
+
+Settings apply to the whole cluster. Each function accepts any connection that `enqueue` takes. With an async connection
+the caller awaits the answer. The change is part of the caller's transaction. It takes effect when that commits, and all
+workers know of it within a second.
+
+Always true: bad input is refused before any statement is sent, so the caller's transaction can go on.
+
+Elsewhere: what the settings mean (docs/queues.md); the statements (db/queries/queues.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Coroutine
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, overload
+
+from supervisor import adapters
+from supervisor.db.queries import queues as queues_sql
+from supervisor.db.queries.queues import QueueSettings
+from supervisor.db.sending import ask
+from supervisor.db.statements import queue_schema
+from supervisor.errors import InvalidJob, InvalidQueue
+from supervisor.model.job_options import check_int
+from supervisor.model.payload import check_name, check_text
+from supervisor.runtime.formatting import PERIODS
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+
+__all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
+
+What: TypeAlias = Literal["max_running", "max_per_worker", "rate"]
+
+MAX_RUNNING: Final = 10_000
+MAX_PER_WORKER: Final = 1_000
+MAX_RATE: Final = 1_000_000
+RATE_PERIOD_S: Final = (1.0, 366 * 86400.0)
+MAX_BY_BYTES: Final = 200
+
+
+@overload
+def pause_queue(conn: UserConn, queue: str, *, by: str | None = None, schema: str | None = None) -> bool: ...
+@overload
+def pause_queue(
+    conn: AsyncUserConn, queue: str, *, by: str | None = None, schema: str | None = None
+) -> Coroutine[Any, Any, bool]: ...
+def pause_queue(
+    conn: UserConn | AsyncUserConn, queue: str, *, by: str | None = None, schema: str | None = None
+) -> bool | Coroutine[Any, Any, bool]:
+    """Pause *queue*: workers claim no more jobs from it. Jobs can still be added.
+
+    Running jobs go on. Jobs that are claimed but not started go back to the queue. A claim that is under way when the
+    transaction commits may still succeed.
+
+    Args:
+        by: The name of the person or program that pauses the queue. It is shown to operators; at most 200 bytes.
+
+    Returns:
+        True if this call paused the queue, False if it was paused already.
+
+    Raises:
+        InvalidQueue: A value is bad; the error names the field. It is raised before any statement is sent.
+        SchemaMissing: the database is not migrated; its error aborted the transaction.
+    """
+    check_settings(queue, by=by)
+    return _whether(conn, schema, "pause_queue", queue=queue, by=by)
+
+
+@overload
+def resume_queue(conn: UserConn, queue: str, *, schema: str | None = None) -> bool: ...
+@overload
+def resume_queue(conn: AsyncUserConn, queue: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+def resume_queue(
+    conn: UserConn | AsyncUserConn, queue: str, *, schema: str | None = None
+) -> bool | Coroutine[Any, Any, bool]:
+    """Let workers claim from *queue* again. Return whether it was paused. Errors are those of `pause_queue`."""
+    check_settings(queue)
+    return _whether(conn, schema, "resume_queue", queue=queue)
+
+
+@overload
+def set_queue(
+    conn: UserConn,
+    queue: str,
+    *,
+    max_running: int | None = None,
+    rate_limit: int | None = None,
+    rate_period: float | timedelta | None = None,
+    max_per_worker: int | None = None,
+    schema: str | None = None,
+) -> None: ...
+@overload
+def set_queue(
+    conn: AsyncUserConn,
+    queue: str,
+    *,
+    max_running: int | None = None,
+    rate_limit: int | None = None,
+    rate_period: float | timedelta | None = None,
+    max_per_worker: int | None = None,
+    schema: str | None = None,
+) -> Coroutine[Any, Any, None]: ...
+def set_queue(
+    conn: UserConn | AsyncUserConn,
+    queue: str,
+    *,
+    max_running: int | None = None,
+    rate_limit: int | None = None,
+    rate_period: float | timedelta | None = None,
+    max_per_worker: int | None = None,
+    schema: str | None = None,
+) -> Coroutine[Any, Any, None] | None:
+    """Limit *queue*, from the commit on. Settings that are None stay as they are.
+
+    Args:
+        max_running: How many jobs of the queue may run at one time in the whole cluster; 1 to 10,000. Jobs that already
+            run count too, and none of them is interrupted. A run holds its permit from its claim until it has ended in
+            any way.
+        rate_limit: How many jobs of the queue may start in any period in the whole cluster, evenly spread; 1 to
+            1,000,000. A job counts as started when it is claimed. Each retry counts as a start.
+        rate_period: The length of the period, in seconds or as a timedelta; 1 second to 366 days. The default is the
+            period that was set before, or one second.
+        max_per_worker: How many jobs of the queue each worker process runs at a time; 1 to 1,000.
+
+    Raises:
+        InvalidQueue: A value is bad; the error names the field. It is raised before any statement is sent.
+        SchemaMissing: the database is not migrated; its error aborted the transaction.
+    """
+    period_s = check_settings(
+        queue, max_running=max_running, rate_limit=rate_limit, rate_period=rate_period, max_per_worker=max_per_worker
+    )
+    if max_running is None and rate_limit is None and period_s is None and max_per_worker is None:
+        raise InvalidQueue("max_running", "or rate_limit or max_per_worker must be given: there is nothing to set")
+    where = queue_schema(schema)
+
+    def operation() -> Operation[None]:
+        yield from ask(
+            where, "set_queue", queue=queue, max_running=max_running, rate_limit=rate_limit, rate_period_s=period_s,
+            max_per_worker=max_per_worker,
+        )  # fmt: skip
+
+    return adapters.of(conn, InvalidQueue).run(operation())
+
+
+@overload
+def unset_queue(conn: UserConn, queue: str, *, what: What | None = None, schema: str | None = None) -> bool: ...
+@overload
+def unset_queue(
+    conn: AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
+) -> Coroutine[Any, Any, bool]: ...
+def unset_queue(
+    conn: UserConn | AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
+) -> bool | Coroutine[Any, Any, bool]:
+    """Remove the limits of *queue*, or only the one that *what* names. A paused queue stays paused.
+
+    Returns whether there was anything to remove. Errors are those of `pause_queue`.
+    """
+    check_settings(queue, what=what)
+    return _whether(conn, schema, "unset_queue", queue=queue, what=what)
+
+
+@overload
+def queue_settings(conn: UserConn, *, schema: str | None = None) -> list[QueueSettings]: ...
+@overload
+def queue_settings(conn: AsyncUserConn, *, schema: str | None = None) -> Coroutine[Any, Any, list[QueueSettings]]: ...
+def queue_settings(
+    conn: UserConn | AsyncUserConn, *, schema: str | None = None
+) -> list[QueueSettings] | Coroutine[Any, Any, list[QueueSettings]]:
+    """List every queue that has settings, in the order of their names.
+
+    For a queue with max_running, `running` is the number of permits in use.
+
+    Raises:
+        SchemaMissing: the database is not migrated; its error aborted the transaction.
+    """
+    return adapters.of(conn, InvalidQueue).run(queues_sql.listed(queue_schema(schema)))
+
+
+def check_settings(
+    queue: str,
+    *,
+    by: str | None = None,
+    max_running: int | None = None,
+    rate_limit: int | None = None,
+    rate_period: float | timedelta | None = None,
+    max_per_worker: int | None = None,
+    what: str | None = None,
+) -> float | None:
+    """Raise InvalidQueue for a bad name or setting, without a database. Return the rate period in seconds."""
+    _checked(check_name, "queue", queue)
+    if by is not None:
+        _checked(check_text, "by", by, max_bytes=MAX_BY_BYTES)
+    if max_running is not None:
+        _checked(check_int, "max_running", max_running, 1, MAX_RUNNING)
+    if rate_limit is not None:
+        _checked(check_int, "rate_limit", rate_limit, 1, MAX_RATE)
+    if max_per_worker is not None:
+        _checked(check_int, "max_per_worker", max_per_worker, 1, MAX_PER_WORKER)
+    if what not in (None, "max_running", "max_per_worker", "rate"):
+        raise InvalidQueue("what", "must be max_running, max_per_worker or rate")
+    if rate_period is None:
+        return None
+    period_s = rate_period.total_seconds() if isinstance(rate_period, timedelta) else rate_period
+    if isinstance(period_s, bool) or not isinstance(period_s, int | float):
+        raise InvalidQueue(
+            "rate_period", f"must be a number of seconds or a timedelta, not {type(rate_period).__name__}"
+        )
+    if not RATE_PERIOD_S[0] <= period_s <= RATE_PERIOD_S[1]:  # NaN is refused too
+        raise InvalidQueue("rate_period", f"is {period_s:g} s, must be 1 second to 366 days")
+    return float(period_s)
+
+
+def read_rate(text: str) -> tuple[int, float]:
+    """Read a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s: how many jobs, in how many seconds.
+
+    Raises InvalidQueue if the text is not a rate.
+    """
+    found = re.fullmatch(r"(\d{1,9})/(\d{1,9}(?:\.\d{1,6})?)?(s|min|h|d)", text.strip(), re.ASCII)
+    if found is None:
+        raise InvalidQueue("rate", "must be like 10/s, 100/min, 1000/h, 5/d or 20/90s")
+    unit_s = next(seconds for seconds, name in PERIODS.items() if name == found[3])
+    return int(found[1]), float(found[2] or 1) * unit_s
+
+
+def _whether(
+    conn: UserConn | AsyncUserConn, schema: str | None, name: str, /, **arguments: object
+) -> bool | Coroutine[Any, Any, bool]:
+    """Send the command *name*. Return whether it has changed anything."""
+    where = queue_schema(schema)
+
+    def operation() -> Operation[bool]:
+        [row] = yield from ask(where, name, **arguments)
+        return bool(row[0])
+
+    return adapters.of(conn, InvalidQueue).run(operation())
+
+
+def _checked(check: Any, *arguments: object, **named: object) -> None:
+    """Apply a check for job options to a queue setting. Its InvalidJob becomes an InvalidQueue."""
+    try:
+        check(*arguments, **named)
+    except InvalidJob as error:
+        raise InvalidQueue(error.field, error.reason) from None
