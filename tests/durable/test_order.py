@@ -249,14 +249,15 @@ def test_a_worker_of_a_pool_does_not_take_the_step_of_an_item_whose_worker_is_la
     assert stage.effects == ["ann", "ann to ann"]
 
 
-def test_a_transaction_that_is_cancelled_twice_in_a_statement_leaves_the_connection_of_the_test_open(stage):
+def test_a_transaction_that_is_cancelled_twice_in_a_statement_leaves_the_connection_of_the_test_open(stage, db):
     async def order(job: Job):
         async def book():
             async with job.step_transaction("book") as conn:
                 await conn.execute("select pg_sleep(60)")
 
         booking = asyncio.create_task(book())
-        await asyncio.sleep(0.2)
+        sleeps = "select wait_event = 'PgSleep' from pg_stat_activity where pid = %s"
+        await asyncio.to_thread(db.wait_for, sleeps, True, params=[stage.conn.info.backend_pid])
         while booking.cancel():
             await asyncio.sleep(0)
         await job.step("tell", stage.do, "not booked")

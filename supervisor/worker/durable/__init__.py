@@ -13,7 +13,7 @@ Only then does anything new begin.
     series.py                      the calls that a library makes for a branch, such as those of an agent
     branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed
     locks.py, time_limits.py       where a branch of a later run waits, so that it passes as it did before
-    earlier.py                     what happens before the handler has asked for a step
+    early.py, earlier.py, foresight.py   what happens before the handler has asked for a step
     rest.py, patience.py           whether a branch can go on by itself, and for how long that is waited for
     journal.py, numbered.py        which stored step belongs to which call, and whose turn it is
     conductor.py                   what happens next in a run; pending.py, waits.py, notes.py: what it keeps track of

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.model.job import Job
+from supervisor.worker.durable.early import Early
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call, Timer
@@ -36,7 +37,6 @@ STRANGER: Final = "/?"
 """In the name of a branch that was not started in a way that watch.py notices."""
 
 _LONGEST_NAME: Final = 120
-_MOST_EARLY: Final = 1000
 _MOST_WITHOUT_STEPS: Final = 1000
 _LIBRARIES: Final = (
     *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
@@ -119,6 +119,8 @@ class Branch:
     awaits: Any = None
     """The future for which its task is suspended."""
     coroutine: Any = None
+    function: object = None
+    """What its thread calls."""
     task: asyncio.Task[Any] | None = None
     thread: int | None = None
     pool: Executor | None = None
@@ -161,7 +163,12 @@ class Branch:
     @property
     def is_awaited(self) -> bool:
         """Whether something waits for its end, apart from the callback of watch.py."""
-        return self.pool is not None or len(getattr(self.task, "_callbacks", None) or ()) > 1
+        return self.pool is not None or len(self.callbacks) > 1
+
+    @property
+    def callbacks(self) -> list[object]:
+        """What its task calls when it is done."""
+        return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
 
     @property
     def fingerprint(self) -> int:
@@ -203,8 +210,8 @@ class Tree:
     conductor: Conductor | None = None
     earlier: EarlierRuns | None = None
     """None in the first run of a job."""
-    early: tuple[Branch | Timer, ...] = ()
-    """The branches that have ended, and the time limits that have fired, while there was no conductor."""
+    early: Early | None = None
+    """What has happened while there was no conductor."""
     moves = 0
     """Grows whenever a branch begins, goes on or ends."""
     strayed = False
@@ -254,16 +261,15 @@ class Tree:
     def ended(self, branch: Branch) -> None:
         """Note that *branch* has ended. Any thread may call this."""
         branch.ended = True
-        branch.awaits = branch.coroutine = branch.work = None
+        branch.awaits = branch.coroutine = branch.function = branch.work = None
         if branch.durable:
             self._spare[branch.lineage.name] = branch.lineage
         self.others.pop(branch, None)
         branch.ended_at = self.moves = self.moves + 1
 
-    def happened_early(self, what: Branch | Timer) -> None:
-        """Add *what* to `early`, if there is room."""
-        if len(self.early) < _MOST_EARLY:
-            self.early += (what,)
+    def so_far(self) -> Early:
+        """`early`, which any thread may be the first to need."""
+        return self.early or vars(self).setdefault("early", Early())
 
     @property
     def alone(self) -> bool:

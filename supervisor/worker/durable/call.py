@@ -188,7 +188,7 @@ class Timer(Call):
             tree.earlier.begin_to_look().add_done_callback(self._looked, context=self._context)
         elif tree.conductor is None or tree.over or tree.conductor.run.finished:
             tree.timers.pop(self, None)
-            tree.happened_early(self)
+            tree.so_far().fires(self)
             self.delivered = True
             self._fire()
         else:

@@ -29,11 +29,11 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
 from supervisor.worker.durable.notes import Notes
+from supervisor.worker.durable.numbered import refuse_under_time_limit
 from supervisor.worker.durable.onward import Closed, Onward
 from supervisor.worker.durable.origin import code_of
 from supervisor.worker.durable.patience import Patience
@@ -94,9 +94,12 @@ class Conductor:
         self.loaded = True
         assert self.run.calls is not None
         self.run.calls.replayed = bool(steps)
-        early, self.tree.early = self.tree.early, ()
-        for one in () if steps else early:
-            self._place(one if isinstance(one, Timer) else BranchEnd(one))
+        for moment in () if steps or self.tree.early is None else self.tree.early.moments:
+            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
+            followers = [*map(BranchEnd, moment.followers)]
+            self.journal.see_at_once(calls, followers)
+            for call in (*calls, *followers):
+                self.notes.add(call)
 
     # ---- parts that a handler without branches, waits and failures never needs
 
@@ -224,6 +227,8 @@ class Conductor:
 
     async def in_turn(self, call: BranchEnd | Hold) -> None:
         """Return when it is the turn of a branch to end, or to go on."""
+        if isinstance(call, BranchEnd) and self.loaded and self.journal.take_follower(call, self._clock):
+            return
         try:
             await self.ask(call)
         finally:
@@ -352,10 +357,19 @@ class Conductor:
                 return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
-            elif isinstance(call, Timer):
-                self.journal.check_timer(call, pending.dropped)
-            return await self.hand(call)
+                return await self.hand(call)
+            return await self._repeat(call)
         return await (self.onward.act() if self.journal.wanted is None else self._stuck.act())
+
+    async def _repeat(self, first: Call) -> bool:
+        """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
+        call: Call | None = first
+        while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
+            if isinstance(call, Timer):
+                self.journal.check_timer(call, self.pending.dropped)
+            await self.hand(call)
+            call = self.journal.next_due()
+        return True
 
     def _after_the_end(self) -> bool:
         """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
@@ -443,7 +457,8 @@ class Conductor:
         """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
         ended = [call for call in ended if call.cancelled_at is None]
         for call in ended:
-            self._place(call)
+            self.journal.see(call)
+            self.notes.add(call)
         self.pending.fresh += ended
         if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
             await self.notes.flush()
@@ -454,13 +469,6 @@ class Conductor:
                 self.running.add(call)
                 call.future.set_result(call)
         return bool(ended or starting)
-
-    def _place(self, call: Call) -> None:
-        if call.step is None:
-            self.journal.begin(call)
-            call.ends("failed" if isinstance(call, Timer) else "done", None, 0.0)
-        self.journal.see(call)
-        self.notes.add(call)
 
     def number(self, call: Call) -> None:
         """Add *call* to the journal, if there is room."""
@@ -473,7 +481,5 @@ class Conductor:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         self.journal.begin(call)
-        if self.journal.has_numbered_left and any(one.branch in upwards(call.receiver) for one in self.waits.timers):
-            raise Unsure(
-                call.stored, "release 0.2.0 went on without it, and has not stored whether its time limit fired"
-            )
+        if self.journal.has_numbered_left:
+            refuse_under_time_limit(call, self.waits.timers)

@@ -149,7 +149,7 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     """The calls that the handler has not acted on, each with its mark. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
-    raised = [call for call in failed if any(one is call.error for one in chain)]
+    raised = [call for call in failed if _follows_from(error, call.error)]
     timers = [call for call in failed if isinstance(call, Timer)]
     if timers and any(type(one) is TimeoutError and all(one is not call.error for call in raised) for one in chain):
         raised.append(timers[-1])
@@ -183,9 +183,7 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
     for branch in upwards(call.receiver):
         if branch.error is None:
             return True
-        if not isinstance(call, Timer) and not any(
-            one is call.error for one in with_causes(branch.error, _context_or_cause, members=True)
-        ):
+        if not isinstance(call, Timer) and not _follows_from(branch.error, call.error):
             return True
         if _is_unread(branch.error) if branch.task is None else not branch.joins or branch.joins & joins:
             return False
@@ -216,13 +214,16 @@ def _if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
     chain = list(with_causes(error, lambda one: one.__cause__, members=True))
     again = [call.error for call in steps.conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
     for known, advice in steps.incurable:
-        if is_failure(error) and any(one is known for one in chain):
-            causes = list(with_causes(known, _context_or_cause, members=True))
-            if not any(one is other for one in causes for other in again):
-                cancel = Cancel(advice)
-                cancel.__cause__ = error
-                return cancel
+        ends_with_it = is_failure(error) and any(one is known for one in chain)
+        if ends_with_it and not any(_follows_from(known, other) for other in again):
+            cancel = Cancel(advice)
+            cancel.__cause__ = error
+            return cancel
     return error
+
+
+def _follows_from(error: BaseException, cause: BaseException | None) -> bool:
+    return any(one is cause for one in with_causes(error, _context_or_cause, members=True))
 
 
 def _context_or_cause(error: BaseException) -> BaseException | None:

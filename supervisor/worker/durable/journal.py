@@ -155,8 +155,7 @@ class Journal:
         if _tells(origin.digest) and any(one.name == entry.step.name and one.digest == origin.digest for one in loose):
             return None
         used = {name for branch in upwards(holder) if branch.parent is not None for name in branch.lineage.uses}
-        due = [one for *_, one in sorted(self._due) if one.cancelled_at is None and not one.delivered]
-        alike = [one for one in due if one.is_action and one.name in used and not _tells(one.digest)]
+        alike = [one for one in self._in_line() if one.is_action and one.name in used and not _tells(one.digest)]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
@@ -315,11 +314,33 @@ class Journal:
 
     def see(self, call: Call) -> None:
         """Give the outcome of *call* the next place in the order in which the handler sees outcomes."""
-        step = call.stored
+        step = self._happened(call) if call.step is None else call.step
         again = None if step.again == "next" else step.again
         if call.kind == "branch":
             step = step._replace(place=self.next_count())
         call.step = step_of(*step[:8], self.next_count(), again)
+
+    def see_at_once(self, calls: Sequence[Call], followers: Sequence[Call]) -> None:
+        """Give new events one place in that order. A later run waits for all *calls*, and not for *followers*."""
+        for call in calls:
+            self._happened(call)
+        seen = self.next_count()
+        for call in followers:
+            self._happened(call)
+        for call in (*calls, *followers):
+            call.step = call.stored._replace(seen=seen)
+
+    def _happened(self, call: Call) -> StoredStep:
+        """Make a new step of the end of a branch, or of a time limit that has fired."""
+        self.begin(call)
+        call.ends("failed" if call.name == TIMER else "done", None, 0.0)
+        return call.stored
+
+    def take_follower(self, call: Call, seen: int) -> bool:
+        """Give *call* its stored step if it is a follower of the events with this *seen*."""
+        entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
+        follows = entry is not None and entry.open and 0 < seen == entry.step.seen and entry.step.place > seen
+        return entry is not None and follows and self._take(call, entry)
 
     def line_up(self, call: Call) -> None:
         """Let *call*, which has its outcome, wait for its turn."""
@@ -341,8 +362,10 @@ class Journal:
         If the workers of a pool got other items in the run that has stored one, its place may be after steps that
         follow from it.
         """
-        ends = (one for one in self._due if one[-1].kind == "branch" and one[-1].cancelled_at is None)
-        return [call for *_, call in sorted(ends) if not call.delivered]
+        return [call for call in self._in_line() if call.kind == "branch"]
+
+    def _in_line(self) -> list[Call]:
+        return [call for *_, call in sorted(self._due) if call.cancelled_at is None and not call.delivered]
 
     @property
     def has_due(self) -> bool:

@@ -9,10 +9,10 @@ Elsewhere: all other steps (journal.py).
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from supervisor.db.queries.steps import StoredStep
-from supervisor.worker.durable.branches import Branch, Tree
+from supervisor.worker.durable.branches import Branch, Tree, upwards
 from supervisor.worker.durable.call import Call, Unsure
 
 
@@ -84,3 +84,9 @@ class NumberedSteps:
         if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.name]):
             return None
         return number
+
+
+def refuse_under_time_limit(call: Call, timers: Iterable[Call]) -> None:
+    """Raise Unsure if the new *call* comes before stored steps, and one of the open *timers* may have cancelled it."""
+    if any(one.branch in upwards(call.receiver) for one in timers):
+        raise Unsure(call.stored, "release 0.2.0 went on without it, and has not stored whether its time limit fired")

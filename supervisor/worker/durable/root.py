@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.worker.durable import ending
 from supervisor.worker.durable.branches import Tree, running
 from supervisor.worker.durable.earlier import EarlierRuns
+from supervisor.worker.durable.foresight import heads_for_a_step
 from supervisor.worker.durable.locks import watch_locks
 from supervisor.worker.durable.steps import WorkerSteps
 from supervisor.worker.durable.time_limits import watch_time_limits
@@ -71,6 +72,7 @@ class Root:
                 value = await follow(root, coroutine)
                 if tree.others and self._steps is None:
                     await asyncio.sleep(0)  # a task that it has just made may ask for a step
+                    self._expect_steps()
             except BaseException as error:
                 if self._steps is None or isinstance(error, GeneratorExit):
                     raise
@@ -88,6 +90,11 @@ class Root:
             del running[task]
             if tree.earlier is not None:
                 await tree.earlier.close()
+
+    def _expect_steps(self) -> None:
+        """The handler has returned without a step. Make its run durable if a branch is on its way to one."""
+        if any(map(heads_for_a_step, list(self._tree.others))):
+            _ = self.steps
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):
@@ -112,6 +119,8 @@ class Root:
             else:
                 if goes_on := inspect.isawaitable(value):
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
+                if tree.others and self._steps is None:
+                    self._expect_steps()
                 if self._steps is None or ending.is_over(self._steps):
                     return value
                 if (ends := self._steps.conductor.finish(ending.end(self._steps, None))) is None:

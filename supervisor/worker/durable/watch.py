@@ -141,7 +141,7 @@ async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
         except Exception as error:
             branch.error = error
             await _in_turn(branch)
-            branch.joins = frozenset(_joins(branch.task))
+            branch.joins = frozenset(one for one in branch.callbacks if type(one) is not partial)  # not `_task_ended`
             raise
         await _in_turn(branch)
         return value
@@ -157,14 +157,9 @@ async def _in_turn(branch: Branch) -> None:
     if tree.earlier is not None and tree.earlier.unknown:
         await tree.earlier.look()
     if tree.conductor is None:
-        tree.happened_early(branch)
+        tree.so_far().ends(branch)
     elif tree.conductor.orders:
         await follow(branch, tree.conductor.in_turn(BranchEnd(branch)))
-
-
-def _joins(task: Any) -> list[object]:
-    """The callbacks of *task*, apart from `_task_ended`."""
-    return [one for one, _ in getattr(task, "_callbacks", None) or () if type(one) is not partial]
 
 
 def _task_ended(branch: Branch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
@@ -265,8 +260,9 @@ def _watch_threads() -> None:
             return submit(pool, function, *args, **options)
         branch = parent.tree.spawn(parent, function, args, own=_by_application(parent))
         branch.pool = pool
+        work = branch.function = partial(function, *args, **options)
         try:
-            future = branch.work = submit(pool, _in_thread, branch, partial(function, *args, **options))
+            future = branch.work = submit(pool, _in_thread, branch, work)
         except BaseException:
             parent.tree.ended(branch)
             raise
@@ -281,7 +277,9 @@ def _watch_threads() -> None:
         # Threads that a library starts, such as those of a pool, serve other jobs too.
         if parent is None or is_library(_starter(sys._getframe(1)).f_globals, parent.tree.package):
             return start(thread)
-        branch = parent.tree.spawn(parent, getattr(thread, "_target", None), getattr(thread, "_args", ()), own=True)
+        target, args = getattr(thread, "_target", None), getattr(thread, "_args", ())
+        branch = parent.tree.spawn(parent, target, args, own=True)
+        branch.function = thread.run if target is None else partial(target, *args)
         thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
         try:
             return start(thread)
@@ -332,7 +330,7 @@ def _thread_in_turn(branch: Branch) -> None:
     if tree.earlier is not None and tree.earlier.unknown:
         tree.earlier.look_in_thread()
     if tree.conductor is None:
-        tree.happened_early(branch)
+        tree.so_far().ends(branch)
     elif tree.conductor.orders:
         tree.conductor.finish(tree.conductor.in_turn(BranchEnd(branch)))
 
