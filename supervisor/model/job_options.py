@@ -5,7 +5,7 @@
 Always true: options that pass here are stored as they are. Only the database can say whether the parents are known. A
 key and its limits are given together or not at all. No check touches the database.
 
-Elsewhere: the job (new_job.py); the same checks for SQL (options_problem in functions/030_enqueue.sql); what the
+Elsewhere: the job (new_job.py); the same checks for SQL (options_problem in functions/028_checks.sql); what the
 options do (docs/enqueue.md, docs/order.md).
 """
 

@@ -1,5 +1,6 @@
 """Counts of jobs at gates are correct, and counting reads a limited number of rows."""
 
+import re
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.gates import Gate
 from supervisor.db.queries.steps import Wait
-from supervisor.db.statements import statement
+from supervisor.db.statements import scripts, statement
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
 from tests.support.jobs import enqueue
@@ -205,3 +206,9 @@ def test_one_job_says_what_it_waits_for_at_each_gate(db: Database) -> None:
     [plain] = enqueue(db, "k")
     assert gates_sql.of_job(conn, db.schema, plain) is None
     assert gates_sql.of_job(conn, db.schema, 10**12) is None
+
+
+def test_no_statement_takes_the_order_of_gates_from_their_numbers():
+    texts = [text for folder in ("schema/functions", "queries") for _, text in scripts(folder)]
+    compared = re.compile(r"(?:(?<!<)>=?|<=?|between|\.\.) \{\w+_gate\}")
+    assert [found for text in texts for found in compared.findall(text)] == []

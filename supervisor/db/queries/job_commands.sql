@@ -85,5 +85,5 @@ select m.id, to_json(m.run_at) #>> '{}',
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m
 
 
--- release_order: free the ordering_keys that dead jobs hold. See functions/046_gate.sql.
+-- release_order: free the ordering_keys that dead jobs hold. See functions/046_gate_keys.sql.
 select {schema}.release_order(%(ids)s::bigint[])

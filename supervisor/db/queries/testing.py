@@ -61,7 +61,7 @@ _GATES_FORWARD: Final = """
 with due as (
     update {schema}.gated g
        set due_at = clock_timestamp()
-     where g.gate between {parents_gate} and {rate_gate} and g.due_at > clock_timestamp()
+     where g.gate in ({gates}) and g.due_at > clock_timestamp()
        and g.due_at <= clock_timestamp() + make_interval(secs => %s::float8)
        and not exists (select from {schema}.step s where s.job_id = g.job_id
                           and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= g.due_at

@@ -84,7 +84,7 @@ select moved, more
 select {schema}.say_progress(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(shares)s::real[], %(notes)s::text[])
 
 
--- note_spent: store what runs have cost, before their ends are stored. See functions/046_gate.sql.
+-- note_spent: store what runs have cost, before their ends are stored. See functions/046_gate_rate.sql.
 select {schema}.note_spent(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(spent)s::bigint[])
 
 

@@ -13,18 +13,15 @@ from supervisor.model.steps import MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
+GATES: Final = {"parents": 1, "order": 2, "concurrency": 3, "rate": 4}
+"""What a job may wait for, in the order in which it passes them, each with its number in `gated.gate`."""
 
-GATES: Final = ("parents", "order", "concurrency", "rate")
-"""What a job may wait for, in the order in which it passes them. `gated.gate` counts them from 1."""
+ENDED: Final = {"cancelled": 8, "dead": 9}
+"""`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
-STEP_GATE: Final = 5
-"""`gate_note.gate` of a note for jobs that wait in a step. These jobs are at no gate."""
-
-START_GATE: Final = 6
-"""`gate_note.gate` of a note that a job must have started by now."""
-
-NEED_GATE: Final = 7
-"""`gate_note.gate` of a note that a need must be checked. Jobs that wait for a need are at no gate."""
+OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
+"""`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started by now; a need must be
+checked; a job with a fair_key is due, and needs a place in its lane."""
 
 NEED_HEADER: Final = "supervisor-need:"
 """This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
@@ -34,13 +31,6 @@ WANTED_HEADER: Final = "supervisor-result-wanted"
 
 TIMER_STEP: Final = "asyncio.timeout"
 """The name of the steps of kind sleep that are time limits of asyncio, and no sleeps of the handler."""
-
-TURN_GATE: Final = 10
-"""`gate_note.gate` of a note that a job with a fair_key is due, and needs a place in its lane."""
-
-CANCELLED_GATE: Final = 8
-DEAD_GATE: Final = 9
-"""`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
 
 class EncryptedColumn(NamedTuple):
@@ -64,6 +54,9 @@ ENCRYPTED: Final = {
 }
 """Every place that may hold encrypted values, by its name for people. `supervisor keys` reads and rewrites these."""
 
+_IN_ORDER: Final = [str(number) for number in GATES.values()]
+_NAMES: Final = {number: f"'{name}'" for name, number in GATES.items()}
+
 PLACEHOLDERS: Final = {
     "encrypted_start": """'[{]"key_id": "([0-9a-f]{8})", "encrypted": "gAAAAA'""",
     "encrypted_values": " union all ".join(
@@ -78,17 +71,18 @@ PLACEHOLDERS: Final = {
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
     "suspects": str(SUSPECTS),
-    **{f"{name}_gate": str(number) for number, name in enumerate(GATES, 1)},
-    "step_gate": str(STEP_GATE),
-    "start_gate": str(START_GATE),
-    "need_gate": str(NEED_GATE),
-    "turn_gate": str(TURN_GATE),
+    **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
+    **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},
+    **{f"after_{name}_gate": ", ".join(_IN_ORDER[place + 1 :]) for place, name in enumerate(GATES)},
+    "gates": ", ".join(_IN_ORDER),
+    "gate_names": f"array[{', '.join(_NAMES.get(number, 'null') for number in range(1, max(_NAMES) + 1))}]",
+    # So statistics cannot turn a hot statement into a table scan (db/README.md).
+    "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
+    "set jit = off",
+    "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",
     "timer_step": f"'{TIMER_STEP}'",
-    "cancelled_gate": str(CANCELLED_GATE),
-    "dead_gate": str(DEAD_GATE),
-    "gate_names": "array['" + "', '".join(GATES) + "']",
 }

@@ -89,14 +89,7 @@ $fn$;
 -- Returns  the ids that the new session holds. If an id is missing, the job's lease was lost.
 create or replace function {schema}.move_session(p_old bigint, p_new bigint, p_parent bigint, p_name text, p_lease_s float8,
                                                  p_ids bigint[], p_claims bigint[]) returns setof bigint
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 begin
     perform {schema}.open_session(p_new, p_parent, p_name, p_lease_s);
     update {schema}.job j

@@ -204,15 +204,7 @@ $fn$;
 -- Index    place_pkey from its end; job_pkey once per permit of the last claim.
 create or replace function {schema}.held_places(p_queue text) returns table (turn bigint, ids bigint[], tokens bigint[])
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
     v_ids    bigint[];
@@ -312,13 +304,7 @@ $fn$;
 create or replace function {schema}.running_of(p_queue text, p_priority smallint, p_at timestamptz, p_id bigint, p_most integer)
 returns table (ids bigint[], tokens bigint[], priority smallint, at timestamptz, id bigint)
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
     v_read integer;

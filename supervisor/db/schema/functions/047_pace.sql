@@ -23,12 +23,7 @@
 -- Plans    search_path is pinned, because callers have different ones. Otherwise each change would discard the plans.
 create or replace function {schema}.pace_of(p_queue text, p_now timestamptz, out free integer, out again timestamptz)
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     c_slack  constant float8 := 0.05;
     v_limit  integer;
@@ -73,12 +68,7 @@ $fn$;
 -- note_starts: store that so many jobs of a queue with a rate have been claimed now. Internal; the caller has locked
 -- the queue.
 create or replace function {schema}.note_starts(p_queue text, p_starts integer, p_now timestamptz) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_limit  integer;
     v_period float8;

@@ -11,14 +11,7 @@
 -- Params   arrays of one length. p_within: counted from the time when the job is due.
 -- Notes    They are due at full seconds, so that supervisors look once for many jobs.
 create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[]) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 begin
     with limited as (
         update {schema}.job j
@@ -38,12 +31,7 @@ $fn$;
 -- Returns  [queue, kind] of each job that was cancelled.
 -- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.
 create or replace function {schema}.expire_jobs(p_ids bigint[]) returns jsonb
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_id      bigint;
     v_job     {schema}.job;

@@ -135,14 +135,7 @@ $fn$;
 --          closes at once.
 -- Returns  the ids that were admitted. The caller sends the wake-ups.
 create or replace function {schema}.pass_need(p_name text) returns bigint[]
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     c_many  constant integer := 1000;
     c_sure  constant interval := '1 second';

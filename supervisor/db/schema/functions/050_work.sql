@@ -100,16 +100,7 @@ create or replace function {schema}.work(
     lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
     crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
     mark_at timestamptz, mark_id bigint, tid tid
-) language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_material = off
-set jit = off
-as $fn$
+) language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 #variable_conflict use_column
 declare
     v_now     timestamptz;

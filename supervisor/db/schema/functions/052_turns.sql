@@ -21,12 +21,7 @@
 create or replace function {schema}.turn_places(
     p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
 ) returns timestamptz[]
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_now      timestamptz := clock_timestamp();
     v_places   timestamptz[] := array_fill(null::timestamptz, array[cardinality(p_keys)]);
@@ -76,14 +71,7 @@ $fn$;
 --
 -- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
 create or replace function {schema}.take_turns(p_ids bigint[]) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
     r     record;
@@ -124,14 +112,7 @@ $fn$;
 -- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     c_round constant integer := 2520;  -- every weight divides it
     c_most  constant integer := 1000;
@@ -179,13 +160,7 @@ $fn$;
 -- The gates go through their jobs by due time, and call this where they meet one with a fair_key. So jobs with fair
 -- keys change places only with each other, and a job without one waits no longer than for the older jobs.
 create or replace function {schema}.next_turn(p_gate integer, p_key text, p_not bigint[]) returns {schema}.gated
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} set enable_sort = off as $fn$
 declare
     v_next {schema}.gated;
 begin

@@ -13,16 +13,7 @@
 create or replace function {schema}.finish_with_results(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_took float8[], p_keep integer, p_values text[], p_for_s float8[]
 ) returns setof bigint
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_material = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 declare
     v_now     timestamptz := clock_timestamp();
     v_acked   bigint[];
@@ -112,14 +103,7 @@ $fn$;
 create or replace function {schema}.await_results(p_waiter text, p_ids bigint[], p_for_s float8)
 returns table (id bigint, status text, busy boolean, value text, kept_until timestamptz, reason text, last_error text, attempts integer)
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_locked bigint[];
@@ -180,14 +164,7 @@ $fn$;
 --          are HOT updates.
 create or replace function {schema}.say_progress(p_session bigint, p_ids bigint[], p_claims bigint[], p_shares real[], p_notes text[])
 returns integer
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_count integer;
 begin

@@ -11,12 +11,7 @@ create or replace function {schema}.store_logs(
     p_worker text, p_for_s float8, p_most integer,
     p_ids bigint[], p_claims bigint[], p_attempts integer[], p_logged bigint[], p_lines text[]
 ) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_id bigint;
 begin

@@ -16,14 +16,7 @@
 -- Locks    the rows, in the order of ids.
 create or replace function {schema}.held_runs(p_session bigint, p_ids bigint[], p_claims bigint[], p_progress boolean[])
 returns integer[]
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_held    integer[];
     v_new     integer[];  -- jobs without steps until now
@@ -72,14 +65,7 @@ create or replace function {schema}.store_steps(
     p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
     p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[]
 ) returns setof integer
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_now      timestamptz := clock_timestamp();
     v_ids      bigint[];
@@ -133,14 +119,7 @@ $fn$;
 -- Signals  The first signal of a name counts, also if it was sent before the wait. One that came too late does not count,
 --          however late the job looks.
 create or replace function {schema}.wait_end(p_step {schema}.step, p_now timestamptz, out state text, out value json, out at timestamptz)
-language plpgsql stable
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql stable {pinned_joins} as $fn$
 begin
     if p_step.signal is not null then
         if p_step.value is not null then  -- the signal was handed to the step
@@ -194,14 +173,7 @@ create or replace function {schema}.await_steps(
     p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
     p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
 ) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_now timestamptz := clock_timestamp();
@@ -261,14 +233,7 @@ $fn$;
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.steps_ended(p_ids bigint[]) returns void
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
 begin

@@ -12,12 +12,7 @@
 
 -- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last usually end last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean
-language plpgsql stable
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql stable {pinned_scans} as $fn$
 begin
     for i in reverse cardinality(p_ids) .. 1 loop
         if exists (select from {schema}.job j where j.id = p_ids[i]) then
@@ -40,14 +35,7 @@ $fn$;
 -- Rights   those of its owner: a worker may not add links, nor give the commands of operators.
 create or replace function {schema}.link_gathered(p_id bigint, p_members bigint[]) returns void
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_new       bigint[];
     v_withdrawn bigint[];
@@ -101,12 +89,7 @@ $fn$;
 --          null: the run has lost its job.
 create or replace function {schema}.resume_gather(p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer)
 returns boolean
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_members bigint[];
 begin
@@ -130,14 +113,7 @@ $fn$;
 -- holds the key, or a retried job, which has an old id and may go on with a gather.
 -- Returns  the member, and the ordering_key on its way to p_id, if there is one. No row: there is no such member.
 create or replace function {schema}.gather_circle(p_id bigint, p_members bigint[]) returns table (member bigint, ordering_key text)
-language plpgsql stable
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql stable {pinned_joins} as $fn$
 declare
     v_from bigint[] := p_members;
     v_half bigint[];
@@ -191,14 +167,7 @@ $fn$;
 create or replace function {schema}.begin_gather(p_id bigint, p_name text, p_number integer, p_members bigint[], p_found bigint[])
 returns table (member bigint, ordering_key text)
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_may_wait bigint[] := p_found || array(
         select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));
@@ -223,14 +192,7 @@ $fn$;
 -- Expiry   A result counts for as long as it is there.
 create or replace function {schema}.gathered_ends(p_id bigint, p_members bigint[])
 returns table (id bigint, kind text, status text, value text, reason text, last_error text, owed boolean)
-language plpgsql stable
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_bytes bigint := 0;

@@ -13,14 +13,7 @@
 -- Params   p_kept: members of the first job.
 -- Returns  those of the members that are their own.
 create or replace function {schema}.withdraw_links(p_ids bigint[], p_kept bigint[]) returns bigint[]
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_own bigint[];
 begin
@@ -46,14 +39,7 @@ $fn$;
 -- Rights   those of its owner: a worker may not give the commands of operators.
 create or replace function {schema}.cancel_unwanted(p_ids bigint[]) returns void
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_until  timestamptz := statement_timestamp()
                             + least(interval '2 seconds', nullif(current_setting('statement_timeout')::interval, '0') / 4);
@@ -94,12 +80,7 @@ $fn$;
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.cancel_gathered(p_id bigint) returns void
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 begin
     if current_setting('pg_supervisor.cancelling', true) = 'on'
        or not exists (select from {schema}.job_after l where l.child = p_id and l.failed = 'gather') then
@@ -120,12 +101,7 @@ $fn$;
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.drop_gathered(p_id bigint) returns void
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 begin
     perform {schema}.cancel_unwanted({schema}.withdraw_links(array[p_id], array(
         select unnest(s.jobs) from {schema}.step s
@@ -138,14 +114,7 @@ $fn$;
 
 -- drop_given_up: drop_gathered for those of these jobs whose handler has cancelled a gather. Internal.
 create or replace function {schema}.drop_given_up(p_ids bigint[]) returns void
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 begin
     perform {schema}.drop_gathered(i.id) from unnest(p_ids) as i (id)
       where case when exists (select from {schema}.job_after l where l.child = i.id offset 0)

@@ -77,14 +77,7 @@ create or replace function {schema}.wait_step(
     p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer, p_place integer, p_kind text,
     p_until timestamptz, p_for_s float8, p_signal text, p_jobs bigint[], out state text, out value text, out jobs bigint[]
 )
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_now    timestamptz := clock_timestamp();
     v_step   {schema}.step;

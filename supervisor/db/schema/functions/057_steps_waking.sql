@@ -13,12 +13,7 @@
 -- Notes    If it waits for a signal or for jobs, this leaves a note: one of these may have come before the job was
 --          ready to go on.
 create or replace function {schema}.waits_until(p_id bigint) returns timestamptz
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_until  timestamptz;
     v_noted  boolean;
@@ -35,12 +30,7 @@ $fn$;
 
 -- signalled: whether the signal of a wait is there, in time or too late. Internal.
 create or replace function {schema}.signalled(p_step {schema}.step) returns boolean
-language plpgsql stable
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql stable {pinned_scans} as $fn$
 begin
     return p_step.value is not null
            or exists (select from {schema}.signal g where g.name = p_step.signal and g.expires_at > p_step.began_at);
@@ -55,14 +45,7 @@ $fn$;
 -- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
 -- Put off  A job that an operator has put off is due at that time (step.not_before).
 create or replace function {schema}.pass_steps(p_keys text[]) returns bigint[]
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
     v_ids bigint[] := '{}';
@@ -130,12 +113,7 @@ $fn$;
 -- Params   p_most: lock at most so many waits, and skip those that are locked. null: all of them, waiting for locks.
 -- Returns  how many waits have got it. Their state stays: the signal's note wakes their jobs.
 create or replace function {schema}.hand_signal(p_signal {schema}.signal, p_most integer) returns integer
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_count integer := 0;
     r       record;
@@ -158,12 +136,7 @@ $fn$;
 --
 -- Returns  how many signals were removed or handed to a wait.
 create or replace function {schema}.prune_signals(p_limit integer) returns integer
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_now    timestamptz := clock_timestamp();
     v_count  integer := 0;

@@ -209,14 +209,7 @@ create or replace function {schema}.settle(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_errors text[], p_reasons text[],
     p_delays_s float8[], p_bases_s float8[], p_caps_s float8[], p_keep integer, p_limit_s float8
 ) returns table (id bigint, status text, due_in_s float8)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     r      record;

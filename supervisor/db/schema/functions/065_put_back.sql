@@ -19,16 +19,7 @@ create or replace function {schema}.put_back(
     p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_known text[], p_due_s float8,
     p_limit_s float8, p_limit integer
 ) returns table (moved integer, more boolean)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_material = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 #variable_conflict use_column
 declare
     v_now   timestamptz := clock_timestamp();
@@ -87,16 +78,7 @@ $fn$;
 -- Locks    the rows that it changes, with SKIP LOCKED.
 -- Index    job_lane, from now on up to the latest time to which put_back and settle move a job.
 create or replace function {schema}.call_back(p_kinds text[]) returns integer
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_material = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 declare
     v_now   timestamptz := clock_timestamp();
     v_lane  record;

@@ -10,13 +10,7 @@
 -- Rights   those of its owner. While no supervisor runs, whoever looks at the queues calls it, and may change no table.
 create or replace function {schema}.discover() returns integer
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
 declare
     v_queue    text := '';
     v_priority smallint := -32768;
@@ -76,13 +70,7 @@ $fn$;
 create or replace function {schema}.low_water(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[],
                                               p_lookback interval, p_foreign text[])
 returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, next_s float8, cost_ms float8)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
     v_now    timestamptz;
@@ -157,15 +145,7 @@ create or replace function {schema}.sweep(
     p_queue text, p_priority smallint, p_lo_at timestamptz, p_lo_id bigint, p_hi_at timestamptz, p_hi_id bigint,
     p_front timestamptz, p_base_s float8, p_cap_s float8, p_limit integer
 ) returns table (id bigint, what text, status text)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
     v_ids   bigint[];
@@ -257,15 +237,7 @@ create or replace function {schema}.sweep_ended(
     p_parent bigint, p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_reach integer,
     p_since timestamptz, p_foreign text[]
 ) returns table (held integer, released integer, under_way integer, asked_at timestamptz)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_sort = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_page     constant integer := 1000;
     v_sessions bigint[] := array(select s.id from {schema}.session s where s.parent = p_parent and s.closed_as = 'ended');

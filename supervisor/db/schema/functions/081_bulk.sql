@@ -15,14 +15,7 @@ create or replace function {schema}.matching(
     p_living boolean, p_statuses text[], p_scheduled boolean, p_kind text, p_queue text, p_older_than interval, p_key text,
     p_after bigint, p_upto bigint, p_most integer, p_window integer, out ids bigint[], out edge bigint
 ) language plpgsql stable security definer
-set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set jit = off
-as $fn$
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_before timestamptz := clock_timestamp() - p_older_than;
     v_looked bigint;

@@ -25,15 +25,7 @@ create or replace function {schema}.read_outbox(
     p_parts smallint[], p_pos bigint[], p_each integer, p_limit integer, p_open xid8[], p_since xid8, p_most_late integer
 ) returns table (snapshot text, late boolean, id bigint, part smallint, topic text, key text, event_id text, payload text,
                  headers text, created_at float8, attempts integer, wait_s float8)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_material = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_material = off as $fn$
 #variable_conflict use_column
 begin
     return query
@@ -154,15 +146,7 @@ $fn$;
 create or replace function {schema}.confirm_events(
     p_relay bigint, p_parts smallint[], p_tokens bigint[], p_ids bigint[], p_keep boolean, p_keep_payload boolean
 ) returns setof bigint
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off
-set enable_sort = off
-set jit = off
-as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 begin
     return query
     with led as materialized (
@@ -198,12 +182,7 @@ create or replace function {schema}.refuse_events(
     p_relay bigint, p_parts smallint[], p_tokens bigint[], p_ids bigint[], p_errors text[],
     p_max_attempts integer, p_base_s float8, p_cap_s float8
 ) returns table (id bigint, parked boolean, attempts integer, wait_s float8)
-language plpgsql
-set plan_cache_mode = force_generic_plan
-set enable_seqscan = off
-set enable_bitmapscan = off
-set jit = off
-as $fn$
+language plpgsql {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
     v_event {schema}.outbox;

@@ -1,0 +1,148 @@
+-- What is wrong with a new job. Python checks the same before it sends one (model/job_options.py).
+
+-- problem: describe what is wrong with a new job; null if nothing is. Internal.
+--
+-- PostgreSQL inlines this function, so that a bulk is checked in one pass. This works only with ::text beside each ||,
+-- because for other types || is not immutable. The table has constraints for the same rules. They protect against raw
+-- inserts, but their errors quote the whole row, with the payload.
+create or replace function {schema}.problem(
+    p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_both boolean,
+    p_max_attempts integer, p_max_crashes integer, p_timeout_s float8, p_unique_key text, p_on_conflict text, p_headers jsonb
+) returns text
+language sql stable as $fn$
+    select case
+        when p_both then 'give run_at or delay, not both'
+        when p_on_conflict is null or p_on_conflict not in ('skip', 'replace', 'raise')
+            then 'on_conflict is ' || coalesce(quote_literal(p_on_conflict), 'null') || ', must be skip, replace or raise'
+        when jsonb_typeof(p_payload) is distinct from 'object'
+            then 'payload must be a JSON object, not ' || coalesce(jsonb_typeof(p_payload), 'null')
+        when jsonb_typeof(p_headers) is distinct from 'object'
+            then 'headers must be a JSON object, not ' || coalesce(jsonb_typeof(p_headers), 'null')
+        when p_run_at = 'infinity' then 'run_at must be finite'
+        when p_run_at > {schema}.parked_at() then 'run_at must be before the year 10000'
+        when p_kind is null or octet_length(p_kind) not between 1 and 128
+            then 'kind must be 1 to 128 bytes long, not ' || coalesce(octet_length(p_kind)::text, 'null')
+        when octet_length(p_queue) not between 1 and 128
+            then 'queue must be 1 to 128 bytes long, not ' || octet_length(p_queue)::text
+        when octet_length(p_unique_key) not between 1 and 1024
+            then 'unique_key must be 1 to 1024 bytes long, not ' || octet_length(p_unique_key)::text
+        when p_priority not between -100 and 100 then 'priority is ' || p_priority::text || ', must be -100 to 100'
+        when p_max_attempts < 1 then 'max_attempts is ' || p_max_attempts::text || ', must be at least 1'
+        when p_max_crashes < 0 then 'max_crashes is ' || p_max_crashes::text || ', must be at least 0'
+        when p_timeout_s <= 0 or p_timeout_s = 'NaN' then 'timeout must be above 0'
+        when p_timeout_s > 31622400 then 'timeout must be at most 366 days'
+        else coalesce({schema}.json_problem('payload', p_payload, {max_payload_bytes}),
+                      {schema}.json_problem('headers', p_headers, {max_headers_bytes}))
+    end
+$fn$;
+
+-- options_problem: check the other options: keys, limits, parents, and how long a key is held. Internal.
+--
+-- It is separate from `problem`, so that jobs without such options do not pay for it. PostgreSQL inlines it too.
+create or replace function {schema}.options_problem(
+    p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,
+    p_rate_key text, p_rate_limit integer, p_rate_period_s float8, p_after bigint[], p_after_failed text,
+    p_unique_for_s float8, p_unique_states text[], p_start_within_s float8, p_rate_cost integer,
+    p_fair_key text, p_fair_weight integer
+) returns text
+language sql immutable as $fn$
+    select case
+        when octet_length(p_ordering_key) not between 1 and 1024
+            then 'ordering_key must be 1 to 1024 bytes long, not ' || octet_length(p_ordering_key)::text
+        when p_on_dead not in ('next', 'hold') then 'on_dead is ' || quote_literal(p_on_dead) || ', must be next or hold'
+        when p_on_dead = 'hold' and p_ordering_key is null then 'on_dead is given, and ordering_key is not'
+        when octet_length(p_concurrency_key) not between 1 and 1024
+            then 'concurrency_key must be 1 to 1024 bytes long, not ' || octet_length(p_concurrency_key)::text
+        when p_concurrency_limit is null and p_concurrency_key is not null
+            then 'concurrency_limit is not given, and concurrency_key is'
+        when p_concurrency_key is null and p_concurrency_limit is not null
+            then 'concurrency_key is not given, and concurrency_limit is'
+        when p_concurrency_limit not between 1 and 10000
+            then 'concurrency_limit is ' || p_concurrency_limit::text || ', must be 1 to 10000'
+        when octet_length(p_rate_key) not between 1 and 1024
+            then 'rate_key must be 1 to 1024 bytes long, not ' || octet_length(p_rate_key)::text
+        when p_rate_key is null and p_rate_limit is not null then 'rate_key is not given, and rate_limit is'
+        when p_rate_key is null and p_rate_period_s is not null then 'rate_key is not given, and rate_period is'
+        when p_rate_limit is null and p_rate_key is not null then 'rate_limit is not given, and rate_key is'
+        when p_rate_period_s is null and p_rate_key is not null then 'rate_period is not given, and rate_key is'
+        when p_rate_key is null and p_rate_cost is not null then 'rate_key is not given, and rate_cost is'
+        when p_rate_cost is null and p_rate_limit not between 1 and 1000000
+            then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to 1000000'
+        when p_rate_limit not between 1 and 1000000000 then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to 1000000000'
+        when p_rate_cost not between 1 and p_rate_limit
+            then 'rate_cost is ' || p_rate_cost::text || ', must be 1 to ' || p_rate_limit::text || ', the rate_limit'
+        when p_rate_period_s not between 1 and 31622400
+            then 'rate_period is ' || p_rate_period_s::text || ' s, must be 1 second to 366 days'
+        when p_rate_cost is null and p_rate_period_s / p_rate_limit < 0.02
+            then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be one per 20 ms or less'
+        when octet_length(p_fair_key) not between 1 and 1024
+            then 'fair_key must be 1 to 1024 bytes long, not ' || octet_length(p_fair_key)::text
+        when p_fair_key is null and p_fair_weight is not null then 'fair_key is not given, and fair_weight is'
+        when p_fair_weight not between 1 and 10 then 'fair_weight is ' || p_fair_weight::text || ', must be 1 to 10'
+        when array_position(p_after, null) is not null then 'after must not hold null'
+        when cardinality(p_after) > 1000 then 'after has ' || cardinality(p_after)::text || ' ids, must be at most 1000: use a batch'
+        when p_after_failed not in ('hold', 'cancel', 'run')
+            then 'after_failed is ' || quote_literal(p_after_failed) || ', must be hold, cancel or run'
+        when p_unique_for_s is not null and p_unique_key is null then 'unique_for is given, and unique_key is not'
+        when p_unique_for_s <= 0 or p_unique_for_s > 316224000 then 'unique_for must be above 0 and at most 3660 days'
+        when p_unique_states is not null and p_unique_key is null then 'unique_states is given, and unique_key is not'
+        when cardinality(p_unique_states) = 0 or not p_unique_states <@ array['queued', 'running', 'done', 'dead', 'cancelled']
+            then 'unique_states must be one or more of queued, running, done, dead, cancelled'
+        when p_unique_for_s is null and not p_unique_states <@ array['queued', 'running']
+            then 'unique_for is not given, and unique_states has one that ends never'
+        when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
+    end
+$fn$;
+
+-- parents_problem: describe what is wrong with the parents of a new job; null if nothing is. Internal.
+--
+-- An id that was never given out is refused. A parent that has ended is fine.
+create or replace function {schema}.parents_problem(p_after bigint[]) returns text
+language sql as $fn$
+    select 'after: no job has the id ' || a.id
+      from (select distinct unnest(p_after) as id) a
+     cross join (select case when s.is_called then s.last_value else 0 end as last from {schema}.job_id_seq s) s
+     where a.id < 1 or a.id > s.last and not exists (select from {schema}.job j where j.id = a.id)
+     order by a.id limit 1
+$fn$;
+
+-- circle_problem: describe whether an existing job would wait for itself; null if it would not. Internal.
+--
+-- This follows the links from p_after upwards. It stops after 10,000 further jobs, and then refuses, because the answer
+-- is not known.
+create or replace function {schema}.circle_problem(p_id bigint, p_after bigint[]) returns text
+language sql as $fn$
+    with recursive up (id) as (
+        select unnest(p_after)
+         union
+        select l.parent from {schema}.job_after l join up on l.child = up.id),
+    walked as materialized (
+        select up.id from up limit 10001 + cardinality(p_after))
+    select case when bool_or(w.id = p_id) then 'after: job ' || p_id || ' would wait for itself'
+                when count(*) > 10000 + cardinality(p_after) then 'after: more than 10000 jobs stand before these' end
+      from walked w
+$fn$;
+
+-- after_problem: check the parents of jobs before the jobs are added. For clients whose transaction must survive a
+-- refusal.
+--
+-- Params   jobs: a JSON array of objects with after, unique_key and on_conflict, as enqueue_many takes them.
+-- Returns  a row for each job with a problem: ord (from 1), problem.
+create or replace function {schema}.after_problem(jobs jsonb) returns table (ord integer, problem text)
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select w.ord, w.problem
+      from (select e.ordinality::integer as ord,
+                   coalesce({schema}.parents_problem(x.after),
+                            (select {schema}.circle_problem(j.id, x.after)
+                               from (select j.id from {schema}.job j where j.unique_key = x.unique_key
+                                      union
+                                     select h.job_id from {schema}.unique_hold h where h.unique_key = x.unique_key) j
+                              where x.on_conflict = 'replace'
+                                and exists (select from {schema}.job q where q.id = j.id and q.lease is null)
+                              limit 1)) as problem
+              from jsonb_array_elements(after_problem.jobs) with ordinality as e (value, ordinality)
+             cross join lateral jsonb_to_record(e.value) as x (after bigint[], unique_key text, on_conflict text)
+             where cardinality(x.after) > 0) w
+     where w.problem is not null
+     order by w.ord
+$fn$;

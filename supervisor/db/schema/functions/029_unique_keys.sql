@@ -1,0 +1,244 @@
+-- Unique keys: which job holds one, and what becomes of a new job that asks for it.
+
+-- order_links: let only one transaction at a time give new parents to existing jobs. Internal; called before any key is
+-- taken.
+--
+-- Two transactions do not see each other's links, and together they could close a circle.
+create or replace function {schema}.order_links() returns void
+language sql as $fn$
+    select pg_advisory_xact_lock(hashtextextended('pg-supervisor links ' || {schema_literal}, 0))
+$fn$;
+
+-- key_holder: the job for which a row of unique_hold holds a key, and its state; no row if the key is free. Internal.
+--
+-- A queued job that has begun its steps holds its key as a running one does: it will not read again what its steps have
+-- read. Its state is still queued, so it can be replaced.
+create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text)
+language sql stable as $fn$
+    select h.job_id, s.state
+      from {schema}.unique_hold h
+     cross join lateral (
+           select coalesce(
+               (select case when j.lease is null then 'queued' else 'running' end from {schema}.job j where j.id = h.job_id),
+               (select d.status from {schema}.dead_letter d where d.id = h.job_id),
+               'done') as state) s
+     where h.unique_key = p_key
+       and case when s.state = 'queued' and exists (select from {schema}.step b where b.job_id = h.job_id offset 0) then 'running'
+                else s.state end = any (h.states)
+       and (s.state in ('queued', 'running') or h.until > clock_timestamp())
+$fn$;
+
+-- key_of: the unique key of a queued job, from its row or from unique_hold. Internal. Callers that lock several jobs do
+-- it in the order of these keys, as bulks do.
+create or replace function {schema}.key_of(p_id bigint, p_key text) returns text
+language sql stable as $fn$
+    select coalesce(p_key, (select h.unique_key from {schema}.unique_hold h where h.job_id = p_id)) collate "C"
+$fn$;
+
+-- add_keyed: add one job with a unique_key, or find the job that holds the key. Internal. If it replaces a job, it
+-- sends no wake-up.
+--
+-- A key can be held in two places. If a job holds its key while it is queued or running, which is usual, the key is in
+-- the job's own row, under a unique index. If it holds the key for a time, or in other states, the key is in
+-- unique_hold. But every transaction that takes a key first inserts it into the index, if only for a moment, and then
+-- reads unique_hold. So if two transactions use one key, the second one waits for the first, and then sees what that
+-- one did.
+--
+-- The function works in rounds. It reads unique_hold, which saves most inserts that would fail. It tries the index,
+-- reads unique_hold again, and then the job that holds the key. If that job ends in between, the next round begins.
+-- Params   p_id: an id for the new job; null: the next one. p_run_at: when it is due. p_keep, p_states: unique_for,
+--          unique_states. p_gated: whether it has gates. Then p_gate has its keys (without id and gate), and p_after
+--          and p_failed its parents.
+-- Returns  one row: the id of the new job or of the job that holds the key, whether a job was created, whether one was
+--          replaced.
+create or replace function {schema}.add_keyed(
+    p_id bigint, p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_now timestamptz,
+    p_max_attempts integer, p_max_crashes integer, p_timeout interval, p_unique_key text, p_on_conflict text, p_headers jsonb,
+    p_keep interval, p_states text[], p_gated boolean, p_gate {schema}.gated, p_after bigint[], p_failed text
+) returns table (id bigint, created boolean, replaced boolean)
+language plpgsql as $fn$
+#variable_conflict use_column
+declare
+    v_row_holds boolean := p_states is null or p_states @> array['queued', 'running'];
+    v_held      boolean := p_keep is not null or not v_row_holds;
+    v_run_at    timestamptz := case when p_gated then {schema}.parked_at() else p_run_at end;
+    v_id        bigint := p_id;
+    v_other     bigint;
+    v_state     text;
+    v_key       text;  -- the key in the row of the other job
+    v_ungate    boolean;
+    v_problem   text;
+begin
+    created := false;
+    replaced := false;
+    for attempt in 1 .. 100 loop
+        v_other := null;
+        if exists (select from {schema}.unique_hold h where h.unique_key = p_unique_key) then
+            select h.id, h.state into v_other, v_state from {schema}.key_holder(p_unique_key) h;
+        end if;
+        if v_other is null then
+            v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
+            insert into {schema}.job (id, kind, payload, queue, priority, run_at, created_at, max_attempts, max_crashes, timeout,
+                                      unique_key, headers, gated)
+            values (v_id, p_kind, p_payload, p_queue, p_priority, v_run_at, p_now, p_max_attempts, p_max_crashes, p_timeout,
+                    p_unique_key, p_headers, nullif(p_gated, false))
+            on conflict (unique_key) where unique_key is not null do nothing;
+            if found then
+                if not v_held and current_setting('transaction_isolation') <> 'read committed' then
+                    -- An old snapshot may not show an existing row of unique_hold. Then this insert raises a
+                    -- serialization error, as it should.
+                    insert into {schema}.unique_hold (unique_key, job_id, until, states) values (p_unique_key, v_id, p_now, '{}')
+                    on conflict (unique_key) do nothing;
+                    delete from {schema}.unique_hold h where h.unique_key = p_unique_key and h.job_id = v_id;
+                end if;
+                if exists (select from {schema}.unique_hold h where h.unique_key = p_unique_key) then
+                    select h.id, h.state into v_other, v_state from {schema}.key_holder(p_unique_key) h;
+                end if;
+                if v_other is null then
+                    if v_held then
+                        perform {schema}.hold_key(p_unique_key, v_id, p_now, p_keep, p_states);
+                    end if;
+                    if not v_row_holds then
+                        update {schema}.job j set unique_key = null where j.id = v_id;
+                    end if;
+                    if p_gated then
+                        perform {schema}.add_gated(v_id, p_gate, p_after, p_failed);
+                    end if;
+                    id := v_id;
+                    created := true;
+                    return next;
+                    return;
+                end if;
+                delete from {schema}.job j where j.id = v_id;
+            end if;
+        end if;
+
+        if v_other is null then
+            select j.id, case when j.lease is null then 'queued' else 'running' end into v_other, v_state
+              from {schema}.job j where j.unique_key = p_unique_key;
+            continue when not found;
+        end if;
+        if p_on_conflict = 'replace' and v_state = 'queued' then
+            -- If a claim commits after a statement has read the job, that statement locks the running job, even with
+            -- SKIP LOCKED. The end of the run would then wait for this transaction, or deadlock with it. So the lock is
+            -- taken in a block, and an error undoes it. The block costs a subtransaction. It is left out for a job that
+            -- is not due within a second and waits at no gate, because claims do not take such a job.
+            select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
+             where j.id = v_other and j.lease is null
+               and j.run_at > clock_timestamp() + interval '1 second' and j.run_at < {schema}.parked_at()
+               for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
+            if not found then
+                begin
+                    select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
+                     where j.id = v_other and j.lease is null
+                       for update;
+                    if not found then
+                        raise exception 'claimed' using errcode = 'QS003';
+                    end if;
+                exception when sqlstate 'QS003' then
+                    continue;
+                end;
+            end if;
+            -- If another producer had locked the job, it may have replaced it too. Then the row has another key now, or
+            -- none.
+            continue when v_key is distinct from p_unique_key
+                      and not exists (select from {schema}.key_holder(p_unique_key) h where h.id = v_other);
+            v_problem := case when cardinality(p_after) > 0 then {schema}.circle_problem(v_other, p_after) end;
+            if v_problem is not null then
+                raise exception '%', v_problem using errcode = '22023';
+            end if;
+            if v_key is null and v_row_holds then
+                declare
+                    c_callers constant text := current_setting('lock_timeout');
+                begin
+                    -- Others take the key in the index first and this row second. To wait for them would deadlock.
+                    perform set_config('lock_timeout', '50ms', true);
+                    update {schema}.job j set unique_key = p_unique_key where j.id = v_other;
+                    perform set_config('lock_timeout', c_callers, true);
+                exception when unique_violation or lock_not_available then
+                    -- Another job took the key while this one ran, or another transaction is trying to take it. So this
+                    -- job keeps its hold in unique_hold.
+                    v_row_holds := false;
+                    v_held := true;
+                end;
+            end if;
+            if v_ungate then
+                perform {schema}.cancel_gathered(v_other);
+                delete from {schema}.step s where s.job_id = v_other;
+                perform {schema}.ungate(v_other);
+            end if;
+            delete from {schema}.need_job w where w.job_id = v_other;
+            -- The row becomes another job with the same id. So attempts and crashes of the old job do not count. The keys
+            -- of steps contain created_at, and a run may have used one even if it has stored no step.
+            update {schema}.job j
+               set kind = p_kind, payload = p_payload, queue = p_queue, priority = p_priority, run_at = v_run_at,
+                   max_attempts = p_max_attempts, max_crashes = p_max_crashes, timeout = p_timeout, headers = p_headers,
+                   attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null,
+                   fair_key = null, fair_weight = null, gated = nullif(p_gated, false), created_at = case when j.claims > 0 then p_now else j.created_at end,
+                   unique_key = case when v_row_holds then p_unique_key end
+             where j.id = v_other;
+            if v_held then
+                perform {schema}.hold_key(p_unique_key, v_other, p_now, p_keep, p_states);
+            else
+                delete from {schema}.unique_hold h where h.unique_key = p_unique_key and h.job_id = v_other;
+            end if;
+            if p_gated then
+                perform {schema}.add_gated(v_other, p_gate, p_after, p_failed);
+            end if;
+            id := v_other;
+            replaced := true;
+            return next;
+            return;
+        end if;
+        if p_on_conflict = 'raise' then
+            raise exception 'a job with this unique_key is %', case when v_state in ('queued', 'running') then 'queued or running'
+                                                                    else v_state || ', and it is taken for some time' end
+                using errcode = '23505', detail = format('job %s holds it', v_other),
+                      hint = 'on_conflict => ''skip'' returns that job''s id instead';
+        end if;
+        id := v_other;
+        return next;
+        return;
+    end loop;
+    raise exception 'unique_key changed hands 100 times during one enqueue' using errcode = '40001',
+        hint = 'retry the transaction';
+end
+$fn$;
+
+-- hold_key: store which job holds a key, until when, and in which states. Internal. The caller has the key in the
+-- index.
+create or replace function {schema}.hold_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
+returns void
+language sql as $fn$
+    insert into {schema}.unique_hold as h (unique_key, job_id, until, states)
+    values (p_key, p_id, p_now + coalesce(p_keep, '0'), coalesce(p_states, array['queued', 'running', 'done']))
+        on conflict (unique_key) do update
+       set job_id = excluded.job_id, until = excluded.until, states = excluded.states
+$fn$;
+
+-- prune_holds: remove a short batch of keys that are no longer held. Internal, for prune.
+--
+-- After its time a key is held only while its job is queued or running. So the row stays, with only these two states,
+-- and is checked again later. If the job's own row has the key, the row of unique_hold is removed.
+create or replace function {schema}.prune_holds(p_limit integer) returns bigint
+language plpgsql as $fn$
+declare
+    v_count bigint;
+begin
+    with old as materialized (
+        select x.unique_key, array(select s from unnest(x.states) s where s in ('queued', 'running')) as living,
+               exists (select from {schema}.job j where j.id = x.job_id and j.unique_key is null) as needed
+          from {schema}.unique_hold x
+         where x.until < clock_timestamp()
+         order by x.until limit p_limit
+           for update skip locked),
+    gone as (
+        delete from {schema}.unique_hold h using old
+         where h.unique_key = old.unique_key and (old.living = '{}' or not old.needed)),
+    kept as (
+        update {schema}.unique_hold h set states = old.living, until = clock_timestamp() + interval '10 minutes' from old
+         where h.unique_key = old.unique_key and old.living <> '{}' and old.needed)
+    select count(*) into v_count from old;
+    return v_count;
+end
+$fn$;

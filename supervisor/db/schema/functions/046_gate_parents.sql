@@ -1,0 +1,119 @@
+-- The gate at which a job waits for other jobs (after). What holds for all gates: 046_gate.sql.
+
+-- cancel_child: cancel a job because of a parent that is dead or cancelled. Internal; the caller has locked its row.
+create or replace function {schema}.cancel_child(p_child bigint, p_why text) returns void
+language plpgsql as $fn$
+begin
+    perform from {schema}.job j where j.id = p_child for update;
+    update {schema}.job j
+       set last_error = p_why,
+           errors = {schema}.noted(j.errors, jsonb_build_object(
+               'at', clock_timestamp(), 'event', 'cancelled', 'attempt', j.attempts, 'claims', j.claims, 'error', p_why))
+     where j.id = p_child;
+    perform {schema}.bury(p_child, 'cancelled', 'parent');
+end
+$fn$;
+
+-- pass_parents: admit a job, or move it to its next gate, if it no longer waits for any parent. The caller has locked
+-- its key.
+--
+-- Params   p_parents: the parents that have ended; null: any of them may have ended.
+-- Parents  A parent that is still in the table leaves a note when it ends. If it is ending right now, it may not have
+--          seen the link, so the job is checked again. A parent that is neither in the table nor dead is done. For a
+--          dead parent, the link says whether the job waits, is cancelled or goes on.
+create or replace function {schema}.pass_parents(p_child bigint, p_parents bigint[]) returns bigint[]
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_again boolean := false;
+    v_left  boolean := false;
+    r       record;
+begin
+    if not {schema}.hold_row(p_child, {parents_gate}, p_child::text)
+       or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
+        return '{}';
+    end if;
+    -- One statement reads both tables, because a retry moves a parent from one to the other.
+    for r in
+        select l.parent, l.failed, d.status
+          from {schema}.job_after l
+          left join lateral (select x.status from {schema}.dead_letter x where x.id = l.parent offset 0) d on true
+          left join lateral (select true as there from {schema}.job j where j.id = l.parent offset 0) run on true
+         where l.child = p_child and l.failed <> 'gather' and (p_parents is null or l.parent = any (p_parents))
+           and run.there is null
+    loop
+        if r.status is not null and r.failed = 'cancel' then
+            perform {schema}.cancel_child(p_child, format('job %s, which this one waited for, is %s', r.parent, r.status));
+            return '{}';
+        elsif r.status is null or r.failed = 'run' then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = p_child;
+        end if;
+    end loop;
+    for r in select l.parent, l.failed from {schema}.job_after l where l.child = p_child and l.failed <> 'gather' loop
+        perform from {schema}.job j where j.id = r.parent for key share skip locked;
+        if found then
+            return '{}';
+        end if;
+        if exists (select from {schema}.dead_letter d where d.id = r.parent) and r.failed = 'hold' then
+            v_left := true;
+        else
+            v_again := true;  -- the parent is ending now, or has ended since the first query
+        end if;
+    end loop;
+    if v_again then
+        insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '100 ms', {parents_gate}, p_child::text);
+    end if;
+    return case when v_again or v_left then '{}' else {schema}.advance(array[p_child], {parents_gate}) end;
+end
+$fn$;
+
+-- parents_ended: these jobs have left the queue, so leave notes for the jobs that wait for them, at the gate of parents
+-- or in a step. Internal.
+--
+-- Call it in a later statement than the one that locked or deleted the rows. Links that this statement cannot see were
+-- committed after that, and a check of these links meets the lock.
+create or replace function {schema}.parents_ended(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    insert into {schema}.gate_note (gate, key)
+    select distinct case when l.failed = 'gather' then {step_gate} else {parents_gate} end,
+           case when l.failed = 'gather' then 'j:' || l.child else l.child || ':' || l.parent end
+      from {schema}.job_after l where l.parent = any (p_ids);
+    if found then
+        perform {schema}.tell_gates(clock_timestamp());
+    end if;
+end
+$fn$;
+
+-- cancel_waiting: cancel the children of dead jobs that are about to be removed, because a removed job cannot be
+-- retried. Internal; called by prune_dead before it removes them, with its parameters. If a row is locked, its links
+-- stay.
+create or replace function {schema}.cancel_waiting(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
+returns void
+language plpgsql as $fn$
+declare
+    r record;
+begin
+    if not exists (select from {schema}.job_after) then
+        return;
+    end if;
+    for r in
+        select l.parent, l.child, d.status
+          from (select x.id, x.status from {schema}.dead_letter x
+                 where x.finished_at < p_before and (p_since is null or x.finished_at >= p_since)
+                   and (p_status is null or x.status = p_status)
+                 order by x.finished_at limit p_limit) d
+          join {schema}.job_after l on l.parent = d.id
+    loop
+        perform from {schema}.job j where j.id = r.child for no key update skip locked;
+        if found then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
+            if found and exists (select from {schema}.gated g where g.job_id = r.child and g.gate = {parents_gate}) then
+                perform {schema}.cancel_child(r.child, format('job %s, which this one waited for, was %s for so long '
+                                                              'that it has been forgotten', r.parent, r.status));
+            end if;
+        elsif not exists (select from {schema}.job j where j.id = r.child) then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
+        end if;
+    end loop;
+end
+$fn$;

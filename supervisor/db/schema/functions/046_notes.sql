@@ -1,0 +1,138 @@
+-- Notes: the timer of the queue. A row of gate_note asks a supervisor to check something at a time: a gate
+-- (046_gate.sql), a job that must have started (048_start_by.sql), a need (049_needs.sql), a fair turn (052_turns.sql),
+-- or a job that waits in a step (057_steps_waking.sql).
+
+-- tell_gates: tell waiting supervisors to check a gate from p_at on. An older release does not know "gate" and takes
+-- this for a wake-up of an unknown queue.
+create or replace function {schema}.tell_gates(p_at timestamptz) returns void
+language plpgsql as $fn$
+begin
+    if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
+        perform pg_notify({channel}, json_build_object(
+            'queue', '', 'priorities', '[]'::json, 'at', extract(epoch from p_at), 'gate', true)::text);
+    end if;
+end
+$fn$;
+
+-- lock_keys: try to lock keys of a gate until the transaction ends.
+--
+-- Returns  the keys that were locked. The caller must read what they protect in a later statement.
+create or replace function {schema}.lock_keys(p_gate integer, p_keys text[]) returns text[]
+language sql as $fn$
+    with tried as materialized (
+        select k.key, pg_try_advisory_xact_lock(
+                   hashtextextended('pg-supervisor gate ' || {schema_literal} || ' ' || p_gate || ' ' || k.key, 0)) as got
+          from unnest(p_keys) as k (key))
+    select coalesce(array_agg(t.key) filter (where t.got), '{}') from tried t
+$fn$;
+
+-- pass_notes: take notes that are due, check their gates, and admit the jobs that no longer have to wait.
+--
+-- Params   p_from: read notes from this time on. A caller that has read all earlier notes skips their dead
+--          rows, which an old snapshot may keep. p_most: the most notes to take.
+-- Returns  looked: how many notes were taken. let_in: how many jobs were admitted. next_s: seconds until the next note;
+--          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
+--          cancelled because it had not started in time (048_start_by.sql); null: there is none.
+-- Locks    keys are only tried, and locked rows are skipped.
+create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
+returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb)
+language plpgsql {pinned_joins} as $fn$
+#variable_conflict use_column
+declare
+    v_now   timestamptz := clock_timestamp();
+    v_gates smallint[];
+    v_gate  integer;
+    v_notes text[];
+    v_keys  text[];
+    v_got   text[];
+    v_in    bigint[] := '{}';
+    v_key   text;
+begin
+    if current_setting('transaction_isolation') <> 'read committed' then
+        raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
+    end if;
+    with due as materialized (
+        select n.ctid as tid from {schema}.gate_note n
+         where n.at >= p_from and n.at <= v_now
+         order by n.at, n.id limit p_most
+           for update skip locked),
+    gone as (
+        delete from {schema}.gate_note n using due where n.ctid = due.tid returning n.gate, n.key)
+    select count(*), array_agg(gone.gate), array_agg(gone.key) into looked, v_gates, v_notes from gone;
+    read_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
+    foreach v_gate in array array[{gates}] loop
+        v_keys := array(
+            select distinct split_part(n.key, ':', 1) from unnest(v_gates, v_notes) as n (gate, key)
+             where n.gate = {parents_gate} and v_gate = {parents_gate}
+            union
+            select n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = v_gate and v_gate <> {parents_gate});
+        continue when v_keys = '{}';
+        v_got := {schema}.lock_keys(v_gate, v_keys);
+        if cardinality(v_got) < cardinality(v_keys) then
+            insert into {schema}.gate_note (at, gate, key)
+            select distinct clock_timestamp() + interval '100 ms', v_gate::smallint, n.key
+              from unnest(v_gates, v_notes) as n (gate, key)
+             where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got);
+        end if;
+        foreach v_key in array v_got loop
+            v_in := v_in || case v_gate
+                when {parents_gate} then {schema}.pass_parents(v_key::bigint, (
+                    select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
+                      from unnest(v_gates, v_notes) as n (gate, key)
+                     where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key))
+                when {order_gate} then {schema}.pass_order(v_key)
+                when {concurrency_gate} then {schema}.pass_concurrency(v_key)
+                else {schema}.pass_rate(v_key) end;
+        end loop;
+    end loop;
+    if {step_gate} = any (v_gates) then
+        perform {schema}.cancel_unwanted(array(
+            select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+             where n.gate = {step_gate} and n.key like 'c:%'));
+        v_in := v_in || {schema}.pass_steps(array(
+            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'));
+    end if;
+    if {need_gate} = any (v_gates) then
+        v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});
+        v_got := {schema}.lock_keys({need_gate}, v_keys);
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + interval '100 ms', {need_gate}, k from unnest(v_keys) as k where k <> all (v_got);
+        foreach v_key in array v_got loop
+            v_in := v_in || {schema}.pass_need(v_key);
+        end loop;
+    end if;
+    if {turn_gate} = any (v_gates) then
+        perform {schema}.take_turns(array(
+            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {turn_gate}));
+    end if;
+    if {start_gate} = any (v_gates) then
+        expired := {schema}.expire_jobs(array(
+            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate} order by 1));
+    end if;
+    perform {schema}.tell_let_in(v_in);
+    let_in := cardinality(v_in);
+    -- Notes that this call has added have a later time than v_now. Notes that it has left because of p_most may have an
+    -- earlier one.
+    select extract(epoch from n.at - clock_timestamp()) into next_s from {schema}.gate_note n
+     where n.at >= case when looked < p_most then v_now else p_from end
+     order by n.at, n.id limit 1;
+    return next;
+end
+$fn$;
+
+-- pass_gates: pass_notes for supervisors. Any number may call it, but only one at a time does the work. Two at once
+-- would hinder each other: each would postpone the keys that the other has locked.
+--
+-- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: what jobs lack (known_needs).
+create or replace function {schema}.pass_gates(p_from timestamptz, p_most integer)
+returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb)
+language plpgsql as $fn$
+begin
+    if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {schema_literal}, 0)) then
+        perform {schema}.recall_needs();
+        return query select n.*, {schema}.known_needs() from {schema}.pass_notes(p_from, p_most) n;
+    else
+        return query select -1, 0, null::float8, null::float8, null::jsonb, {schema}.known_needs();
+    end if;
+end
+$fn$;
