@@ -28,6 +28,7 @@ COPY docs/ docs/
 # For `supervisor demo`, unless you have removed it.
 COPY handlers/lab.p[y] handlers/
 COPY supervisor/ supervisor/
+COPY pg_supervisor/ pg_supervisor/
 COPY deploy/docker/livez.py deploy/docker/
 RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     mkdir -p handlers \

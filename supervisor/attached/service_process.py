@@ -28,7 +28,7 @@ from supervisor.worker.preload_names import PATH_VARIABLE
 if TYPE_CHECKING:
     from supervisor.settings import Settings
 
-_PROGRAM: Final = "supervisor.cli.attached"
+_PROGRAM: Final = "pg_supervisor.cli.attached"
 _SAYS_WHY_S: Final = 5.0
 
 _held: set[int] = set()  # descriptors that a forked child must not keep

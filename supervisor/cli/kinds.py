@@ -36,7 +36,7 @@ def _ask(modules: Sequence[str], patience_s: float) -> dict[str, Any]:
     path = os.pathsep.join([os.getcwd(), *filter(None, [os.environ.get("PYTHONPATH", "")])])
     try:
         done = subprocess.run(
-            [sys.executable, "-m", "supervisor.cli.kinds", *modules],
+            [sys.executable, "-m", "pg_supervisor.cli.kinds", *modules],
             env={**os.environ, "PYTHONPATH": path},
             stdin=subprocess.DEVNULL,
             capture_output=True,

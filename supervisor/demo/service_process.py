@@ -39,7 +39,7 @@ class LabService:
         given = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
         given["SUPERVISOR_RUN_DIR"] = self._run_dir.name
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "supervisor", "run"],
+            [sys.executable, "-m", "pg_supervisor", "run"],
             cwd=shipped_files(),  # handlers/lab.py is there
             env={**kept, **given},
             stdin=subprocess.DEVNULL,

@@ -199,7 +199,7 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
     scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
-        [interpreter(), "-m", "supervisor.rehearsal.process"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [interpreter(), "-m", "pg_supervisor.rehearsal.process"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert process.stdin is not None
     assert process.stdout is not None

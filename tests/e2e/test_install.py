@@ -67,7 +67,8 @@ def test_the_wheel_has_every_file_of_the_product() -> None:
     require("git", "git")
     with zipfile.ZipFile(wheel()) as archive:
         packed = {name.rpartition(".data/data/share/pg-supervisor/")[2] for name in archive.namelist()}
-    assert set(run("git", "ls-files", "supervisor", "docs", "deploy", "handlers").splitlines()) - packed == set()
+    wanted = run("git", "ls-files", "supervisor", "pg_supervisor", "docs", "deploy", "handlers").splitlines()
+    assert {name.removeprefix("pg_supervisor/hook/") for name in wanted} - packed == set()
 
 
 @pytest.mark.parametrize("extra", sorted(EXTRAS.keys() - {"dev", "bench"}))

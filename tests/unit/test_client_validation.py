@@ -1,6 +1,5 @@
 """Everything about a job is checked before the connection is touched (B20, B40)."""
 
-import importlib.metadata
 import json
 import subprocess
 import sys
@@ -196,17 +195,3 @@ def test_importing_the_package_loads_nothing_of_the_service() -> None:
     code = f"import sys, supervisor; print([m for m in {LIGHT!r} if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
-
-
-def test_the_namesake_on_pypi_is_refused_with_the_remedy(tmp_path: Any) -> None:
-    info = tmp_path / "supervisor-4.2.5.dist-info"
-    info.mkdir()
-    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: supervisor\nVersion: 4.2.5\n")
-    code = f"import sys; sys.path.append({str(tmp_path)!r}); import supervisor"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
-    assert done.returncode == 1
-    last = done.stderr.strip().splitlines()[-1]
-    assert last.startswith("ImportError: the PyPI package 'supervisor' 4.2.5")
-    assert "pip uninstall" in last
-    with pytest.raises(importlib.metadata.PackageNotFoundError):
-        importlib.metadata.version("supervisor")

@@ -4,7 +4,7 @@
       |                    '-- exit code 78: its settings do not let it start --> logged once, and not started again
       '-- its loop does not turn after 60 s --> killed, and started again
 
-It is a program of its own (`python -m supervisor.dashboard`, `python -m supervisor.outbox relay`) and not a fork. So
+It is a program of its own (`python -m pg_supervisor.dashboard`, `-m pg_supervisor.outbox relay`), not a fork. So
 none of its code is loaded here, and no handler is loaded there. It reads its settings from its standard input. When
 this input ends, the process knows that the parent is gone (wire/handover.py).
 
@@ -54,7 +54,7 @@ class SideProcess:
         database_url: str,
         *,
         what: str = "dashboard",
-        program: tuple[str, ...] = ("supervisor.dashboard",),
+        program: tuple[str, ...] = ("pg_supervisor.dashboard",),
         stop_s: float = _STOP_S,
         metrics_dir: str | None = None,
     ) -> None:
@@ -177,7 +177,7 @@ def side_processes(
             settings,
             database_url,
             what=role,
-            program=("supervisor.outbox", role),
+            program=("pg_supervisor.outbox", role),
             metrics_dir=metrics_dir,
             stop_s=max(_LEAST_STOP_S, settings.drain_timeout_s),
         )

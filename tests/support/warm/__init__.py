@@ -42,7 +42,7 @@ _READ_AT_START: Final = (
     "_TYPER_",
 )
 UNBUFFERED: Final = "PYTHONUNBUFFERED"
-_PACKAGES: Final = ("supervisor", "bench", "tests")
+_PACKAGES: Final = ("supervisor", "pg_supervisor", "bench", "tests")
 _MOST_BYTES: Final = 1_000_000
 _MOST_FDS: Final = 16
 PATIENCE: Final = "TEST_PATIENCE"
@@ -180,7 +180,8 @@ templates: Final[dict[tuple[int, Path, bool], socket.socket]] = {}
 
 def fork(tree: Path, program: Program) -> int:
     """Start *program* from the template of *tree*, and return its pid."""
-    lean = program.words[1:3] == ["-m", "supervisor"] and not _NEEDS_MORE & {*program.words, *program.env}
+    is_command = program.words[1:3] in (["-m", "supervisor"], ["-m", "pg_supervisor"])
+    lean = is_command and not _NEEDS_MORE & {*program.words, *program.env}
     with _one_at_a_time:
         template = _template(tree, lean)
         program.send(template)

@@ -34,7 +34,7 @@ _STARTS_OTHERS: Final = {
     *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL", warm.STARTS_OTHERS),
 }
 """Words and variables of commands that start further programs."""
-_SERVICES: Final = {"run", "supervisor.cli.attached"}
+_SERVICES: Final = {"run", "pg_supervisor.cli.attached"}
 _STOPS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _HIGH_FD: Final = 900
 
@@ -121,8 +121,8 @@ def _run(program: Program) -> None:
         keep_template()
     elif is_service:
         _keep_spares()
-    if "." in target and not hasattr(sys.modules.get(target), "__path__"):
-        sys.modules.pop(target, None)  # it is run, not imported
+    if "." in target and not hasattr(sys.modules.get(target.removeprefix("pg_")), "__path__"):
+        sys.modules.pop(target.removeprefix("pg_"), None)  # it is run, not imported
     runpy.run_module(target, run_name="__main__", alter_sys=True)
 
 

@@ -1,0 +1,1 @@
+from supervisor.pydantic_ai import *

@@ -1,0 +1,68 @@
+"""The names that `from supervisor import ...` gives.
+
+They are not in `__init__.py`, because the package of supervisord has a file of that name too, and may overwrite ours.
+
+Elsewhere: how they get into the package (runtime/namesake.py).
+"""
+
+from supervisor import errors
+from supervisor.attached import supervisor_service
+from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
+from supervisor.client.forecasts import Forecast, forecast
+from supervisor.client.inbox import inbox
+from supervisor.client.publish import NewEvent, Published, publish, publish_many
+from supervisor.client.results import Results, result_of
+from supervisor.client.signals import signal
+from supervisor.control.jobs import answer_step, cancel_jobs, release_order, retry_jobs
+from supervisor.handler import Handler, Job, handler
+from supervisor.model.backoff import Backoff
+from supervisor.model.batch import Batch
+from supervisor.model.cron import Cron
+from supervisor.model.hooks import middleware, on_error, on_worker_start, on_worker_stop
+from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
+from supervisor.model.outlive import outlive
+from supervisor.model.steps import Found
+from supervisor.runtime.version import VERSION as __version__
+
+__all__ = [
+    "Backoff",
+    "Batch",
+    "Cancel",
+    "Cron",
+    "Enqueued",
+    "EnqueuedBatch",
+    "Forecast",
+    "Found",
+    "Handler",
+    "InDoubt",
+    "Job",
+    "NewEvent",
+    "NewJob",
+    "Published",
+    "Results",
+    "Retry",
+    "Snooze",
+    "Unavailable",
+    "__version__",
+    "answer_step",
+    "cancel_jobs",
+    "enqueue",
+    "enqueue_batch",
+    "enqueue_many",
+    "errors",
+    "forecast",
+    "handler",
+    "inbox",
+    "middleware",
+    "on_error",
+    "on_worker_start",
+    "on_worker_stop",
+    "outlive",
+    "publish",
+    "publish_many",
+    "release_order",
+    "result_of",
+    "retry_jobs",
+    "signal",
+    "supervisor_service",
+]
