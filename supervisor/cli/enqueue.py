@@ -1,7 +1,6 @@
 """`supervisor enqueue`: adds one job from a shell."""
 
 import difflib
-import re
 import sys
 from collections.abc import Collection
 from datetime import datetime
@@ -10,17 +9,7 @@ from typing import Annotated, Any, Literal
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Json, Schema
-
-_LENGTH = re.compile(r"(?:(\d+(?:\.\d+)?)d)?(?:(\d+(?:\.\d+)?)h)?(?:(\d+(?:\.\d+)?)m)?(?:(\d+(?:\.\d+)?)s?)?")
-_UNITS = (86400.0, 3600.0, 60.0, 1.0)
-
-
-def seconds(text: str) -> float:
-    """`90`, `10s`, `5m`, `1h30m`, `2d` as seconds; raises ValueError."""
-    match = _LENGTH.fullmatch(text.strip())
-    if not text.strip() or match is None:
-        raise ValueError("is not a length of time: write 90 (seconds), 10s, 5m, 1h30m or 2d")
-    return sum(float(part) * unit for part, unit in zip(match.groups(), _UNITS, strict=True) if part)
+from supervisor.runtime.durations import seconds
 
 
 def point(text: str) -> datetime:

@@ -172,7 +172,8 @@ class RescheduleCommand(JobCommand):
             str | None, typer.Option(metavar="TIME", help="A point in time: 2030-01-31T09:00:00+01:00.")
         ] = None,
     ) -> None:
-        from supervisor.cli.enqueue import point, read_option, seconds
+        from supervisor.cli.enqueue import point, read_option
+        from supervisor.runtime.durations import seconds
 
         super().__init__()
         if in_ is not None and at is not None:

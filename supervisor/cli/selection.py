@@ -103,8 +103,9 @@ def chosen(
 
 def read_length(name: str, text: str, most_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
-    from supervisor.cli.enqueue import read_option, seconds
+    from supervisor.cli.enqueue import read_option
     from supervisor.cli.error_report import wrong_use
+    from supervisor.runtime.durations import seconds
 
     value: float = read_option(name, text, seconds)
     if value > most_s:

@@ -32,7 +32,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidQueue
 from supervisor.model.job_options import check_int
 from supervisor.model.payload import check_name, check_text
-from supervisor.runtime.formatting import PERIODS
+from supervisor.runtime.durations import sum_of
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -226,11 +226,11 @@ def read_rate(text: str) -> tuple[int, float]:
 
     Raises InvalidQueue if the text is not a rate.
     """
-    found = re.fullmatch(r"(\d{1,9})/(\d{1,9}(?:\.\d{1,6})?)?(s|min|h|d)", text.strip(), re.ASCII)
-    if found is None:
+    found = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
+    period_s = None if found is None else sum_of(found[3] or f"1{found[2]}")
+    if found is None or period_s is None:
         raise InvalidQueue("rate", "must be like 10/s, 100/min, 1000/h, 5/d or 20/90s")
-    unit_s = next(seconds for seconds, name in PERIODS.items() if name == found[3])
-    return int(found[1]), float(found[2] or 1) * unit_s
+    return int(found[1]), period_s
 
 
 def _whether(

@@ -32,6 +32,7 @@ from supervisor.db.queries.operator import Filter
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
 from supervisor.model.payload import encode_value, parse_json
 from supervisor.model.steps import MAX_STEP_BYTES
+from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
 COMMANDS: Final = ("retry", "cancel", "force", "reschedule", "release", "answer")
@@ -63,7 +64,6 @@ _EVENTS_TEXTS: Final = {
 }
 _MOST_IDS: Final = 200
 _LONGEST_DELAY_S: Final = 10 * 366 * 86400.0
-_UNITS: Final = {"s": 1.0, "min": 60.0, "h": 3600.0, "d": 86400.0}
 
 T = TypeVar("T")
 log = get_logger("dashboard")
@@ -368,7 +368,7 @@ def when(fields: Mapping[str, str]) -> dict[str, Any]:
         return {"at": point if point.tzinfo else point.replace(tzinfo=UTC)}
     if delay:
         try:
-            seconds = float(delay) * _UNITS[fields.get("unit", "s")]
+            seconds = float(delay) * SECONDS[fields.get("unit", "s")]
         except (ValueError, KeyError):
             raise RequestRefused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
         if not 0 <= seconds <= _LONGEST_DELAY_S:

@@ -20,21 +20,14 @@ import json
 import re
 from typing import Final
 
+from supervisor.runtime.durations import SECONDS, sum_of
+
 _QUOTES: Final = {'"': '"', "'": "'", "\u201c": "\u201d", "\u201d": "\u201d", "\u2018": "\u2019", "\u201e": "\u201c"}
 # Characters that are invisible in editors: a byte-order mark (also as Latin-1), and characters without width.
 _UNSEEN: Final = ("\ufeff", "\u00ef\u00bb\u00bf", "\u200b", "\u2060")
 _BRACKETS: Final = {"[": "]", "{": "}", "(": ")"}
 
-_SECONDS: Final = {
-    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
-    **dict.fromkeys(("ms", "msec", "millisecond", "milliseconds"), 0.001),
-    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60.0),
-    **dict.fromkeys(("h", "hr", "hour", "hours"), 3600.0),
-    **dict.fromkeys(("d", "day", "days"), 86400.0),
-    **dict.fromkeys(("w", "week", "weeks"), 7 * 86400.0),
-}
 _MIB: Final = dict.fromkeys(("m", "mb", "mib", "mi"), 1.0) | dict.fromkeys(("gib", "gi"), 1024.0)
-_PART: Final = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]+)\s*", re.ASCII)
 
 
 def plain(text: str) -> str:
@@ -127,17 +120,10 @@ def amount(text: str, field: str) -> str:
         ValueError: The text has a unit that this field does not know.
     """
     unit = field.rpartition("_")[2]
-    units = {"s": _SECONDS, "days": _SECONDS, "mb": _MIB}.get(unit)
+    units = {"s": SECONDS, "days": SECONDS, "mb": _MIB}.get(unit)
     if units is None or not re.search(r"[0-9]\s*[A-Za-z]", text) or re.fullmatch(r"[-+]?[0-9.]+[eE][-+]?[0-9]+", text):
         return text
-    total, position = 0.0, 0
-    while position < len(text):
-        part = _PART.match(text, position)
-        # A capital M is refused for times: it could mean months.
-        factor = units.get(part[2].lower()) if part and (part[2] != "M" or unit == "mb") else None
-        if part is None or factor is None:
-            known = "64 or 64MB" if unit == "mb" else "7 or 7d" if unit == "days" else "5, 5s, 500ms, 2m, 1h"
-            raise ValueError(f"is not a number with a unit that fits: write {known}")
-        total += float(part[1]) * factor
-        position = part.end()
+    if (total := sum_of(text, units)) is None:
+        known = "64 or 64MB" if unit == "mb" else "7 or 7d" if unit == "days" else "5, 5s, 500ms, 2m, 1h"
+        raise ValueError(f"is not a number with a unit that fits: write {known}")
     return f"{total / 86400 if unit == 'days' else total:.12g}"

@@ -1,0 +1,35 @@
+"""Reads lengths of time as people write them: in settings, on the command line, and on the dashboard.
+
+Elsewhere: writing them (formatting.py).
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+SECONDS: Final = {
+    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
+    **dict.fromkeys(("ms", "msec", "millisecond", "milliseconds"), 0.001),
+    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("h", "hr", "hour", "hours"), 3600.0),
+    **dict.fromkeys(("d", "day", "days"), 86400.0),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * 86400.0),
+}
+_PART: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*")
+
+
+def sum_of(text: str, units: Mapping[str, float] = SECONDS) -> float | None:
+    """The sum of the numbers with *units* that *text* is made of, such as 1h30m. None if it is anything else."""
+    parts = _PART.findall(text)
+    known = all(unit.lower() in units and (unit != "M" or units is not SECONDS) for _, unit in parts)  # M may be months
+    if not parts or not known or _PART.sub("", text):
+        return None
+    return sum(float(number) * units[unit.lower()] for number, unit in parts)
+
+
+def seconds(text: str) -> float:
+    """*text* in seconds. A number without a unit is seconds too. Raises ValueError."""
+    found = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
+    if found is None:
+        raise ValueError("is not a length of time: write 90 (seconds), 10s, 5m, 1h30m or 2d")
+    return found

@@ -1,0 +1,31 @@
+"""A length of time means the same in a setting, an option and a rate."""
+
+import pytest
+
+from supervisor.control.queues import read_rate
+from supervisor.errors import InvalidQueue
+from supervisor.runtime.durations import seconds
+from supervisor.runtime.formatting import length
+from supervisor.settings.quoting import amount
+
+LENGTHS = {"10s": 10, "5m": 300, "5 min": 300, "1h30m": 5400, "1.5H": 5400, "2d": 172_800, "1 week": 604_800}
+
+
+@pytest.mark.parametrize(("text", "wanted"), LENGTHS.items())
+def test_all_read_it_alike(text, wanted):
+    assert (seconds(text), float(amount(text, "lease_s")), read_rate(f"3/{text}")) == (wanted, wanted, (3, wanted))
+    assert seconds(length(wanted)) == wanted
+
+
+@pytest.mark.parametrize("text", ["5M", "5x", "1h and 2m", "-5s", "1,5h", "1.2.3s"])
+def test_all_refuse_it_alike(text):
+    with pytest.raises(ValueError, match="not a length of time"):
+        seconds(text)
+    with pytest.raises(ValueError, match="with a unit that fits"):
+        amount(text, "lease_s")
+    with pytest.raises(InvalidQueue, match="must be like 10/s"):
+        read_rate(f"3/{text}")
+
+
+def test_an_option_takes_seconds_without_a_unit():
+    assert [seconds(text) for text in ("90", " 1.5 ", "1m30")] == [90, 1.5, 90]
