@@ -26,6 +26,7 @@ from supervisor.cli.demo import demo
 from supervisor.cli.doctor import doctor
 from supervisor.cli.drain import drain
 from supervisor.cli.enqueue import enqueue
+from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
 from supervisor.cli.error_report import report, report_fault, say
 from supervisor.cli.failures import failures
 from supervisor.cli.files import files
@@ -47,7 +48,22 @@ from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.secrets import mask
 
-app = typer.Typer(name="supervisor", no_args_is_help=True, pretty_exceptions_enable=False)
+_SECTIONS = {
+    "Run jobs": ("run", "enqueue", "demo"),
+    "Look at them": ("status", "jobs", "dashboard", "doctor", "mcp"),
+    "Control them": ("queues", "schedules", "needs", "signal", "slots", "drain"),
+    "Events and brokers": ("outbox", "relay", "consume"),
+    "Database and installation": ("migrate", "database", "keys", "files"),
+}
+"""The commands as `--help` lists them."""
+
+
+class _Program(GroupWithEnvFile):
+    def list_commands(self, ctx: Any) -> list[str]:
+        return sorted(self.commands, key=[name for names in _SECTIONS.values() for name in names].index)
+
+
+app = typer.Typer(name="supervisor", cls=_Program, no_args_is_help=True, pretty_exceptions_enable=False)
 jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs; retry, cancel or reschedule them.")
 
 queues = typer.Typer(
@@ -136,6 +152,24 @@ keys = typer.Typer(name="keys", no_args_is_help=True, help="Count what each key 
 keys.command("list")(key_commands.list_)
 keys.command()(key_commands.reencrypt)
 app.add_typer(keys)
+
+
+def _complete() -> None:
+    """Give each command its section of the help, and the option --env-file."""
+    section = {name: title for title, names in _SECTIONS.items() for name in names}
+    for one in app.registered_commands:
+        assert one.callback is not None
+        one.rich_help_panel = section[one.name or one.callback.__name__]
+        one.cls = CommandWithEnvFile
+    for group in app.registered_groups:
+        assert group.typer_instance is not None
+        group.rich_help_panel = section[str(group.typer_instance.info.name)]
+        group.cls = GroupWithEnvFile
+        for one in group.typer_instance.registered_commands:
+            one.cls = CommandWithEnvFile
+
+
+_complete()
 
 
 def main(words: Sequence[str] | None = None, program: str = "supervisor") -> None:

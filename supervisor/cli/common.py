@@ -1,6 +1,6 @@
 """What the commands share: loading the settings, opening a connection, and running the service.
 
-Always true: a command without a database address uses the embedded PostgreSQL, and a log line says so.
+Always true: a command without a database address uses the embedded PostgreSQL.
 
 Elsewhere: finding the database (db/configured_database.py).
 """
@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+from supervisor.cli import env_files
 from supervisor.db.configured_database import database
 from supervisor.runtime import log, stop_budget
 
@@ -39,6 +40,7 @@ def load(defaults: Mapping[str, Any] = MappingProxyType({}), **flags: Any) -> Se
 
     settings = Settings.load_with(defaults, **flags)
     set_up_log(settings)
+    env_files.warn()
     return settings
 
 

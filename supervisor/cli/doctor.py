@@ -71,11 +71,13 @@ def doctor(
 
 
 def _load(database_url: str | None, schema: str | None) -> Settings:
+    from supervisor.cli import env_files
     from supervisor.runtime import log
     from supervisor.settings import Settings
 
     settings = Settings.load(database_url=database_url, schema=schema)
     log.configure(settings.log_format, settings.log_level)
+    env_files.warn()
     return settings
 
 
@@ -123,17 +125,21 @@ def _show(report: Report, *, quiet: bool) -> None:
     from supervisor.doctor import Level
 
     out = output.console()
+
+    def folded(text: str, indent: int) -> str:
+        return output.hanging(output.clean(text), indent, out.width) if output.has_width() else output.clean(text)
+
     for finding in report.findings:
         if quiet and finding.level is Level.OK:
             continue
         line = Text.assemble(
             (f"{finding.level:<8}", STYLES[finding.level]),
             (f" {finding.check:<13} ", "dim"),
-            output.clean(finding.what),
+            folded(finding.what, 23),
         )
         out.print(line, soft_wrap=True)
         if finding.remedy:
-            out.print(Text.assemble(" " * 23, ("do: ", "bold"), output.clean(finding.remedy)), soft_wrap=True)
+            out.print(Text.assemble(" " * 23, ("do: ", "bold"), folded(finding.remedy, 27)), soft_wrap=True)
     counts = report.counts()
     totals = [f"{counts[level]} {level}{'s' if counts[level] != 1 else ''}" for level in ("problem", "warning", "note")]
     out.print(", ".join(totals), style=STYLES[report.worst])

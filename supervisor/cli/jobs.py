@@ -160,7 +160,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
     from supervisor.cli import output
 
     columns = ("began", "step", "state", "took", "failures", "value")
-    table = output.table("Steps", columns, right=("took", "failures"), fold=("step", "value"))
+    table = output.table("Steps", columns, right=("took", "failures"), fold=("value",))
     for step in steps:
         table.add_row(
             "" if step.began_at is None else step.began_at.astimezone().isoformat(" ", "milliseconds")[:23],

@@ -90,9 +90,7 @@ def list_(
     last = {"parked": "parked_at", "sent": "sent_at", "pending": "retry_at"}[place]
     # Only --json shows the event's own id: in the table it would leave no room for the error.
     columns = ["id", "topic", "key", "made", "attempts", last.replace("_at", ""), "error"]
-    shown = output.table(
-        f"{place.capitalize()} events", columns, right=("id", "attempts"), fold=("topic", "key", "error")
-    )
+    shown = output.table(f"{place.capitalize()} events", columns, right=("id", "attempts"), fold=("error",))
     for event in found:
         shown.add_row(
             output.cell(event["id"]),

@@ -8,7 +8,9 @@ characters never reach the terminal.
 
 import json
 import os
+import re
 import sys
+import textwrap
 from collections.abc import Mapping, Sequence
 from datetime import UTC, date, datetime
 from typing import Any, NoReturn
@@ -19,6 +21,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from supervisor.cli.fitted_table import FittedTable
 from supervisor.runtime.formatting import ago, clean, count, first_line, length, rate
 
 __all__ = [
@@ -28,6 +31,8 @@ __all__ = [
     "console",
     "count",
     "first_line",
+    "hanging",
+    "has_width",
     "length",
     "print_json",
     "rate",
@@ -66,8 +71,20 @@ def reader_gone() -> NoReturn:
 def console(*, stderr: bool = False) -> Console:
     """A console on stdout or stderr. If that is no terminal, lines are wide and contain no escape codes."""
     stream = sys.stderr if stderr else sys.stdout
-    wide = None if stream.isatty() or os.environ.get("COLUMNS") else _PIPE_WIDTH
+    wide = None if has_width(stderr=stderr) else _PIPE_WIDTH
     return _Console(file=stream, width=wide, highlight=False, markup=False, emoji=False)
+
+
+def has_width(*, stderr: bool = False) -> bool:
+    """Whether lines must fit a screen: the stream is a terminal, or COLUMNS is set."""
+    return (sys.stderr if stderr else sys.stdout).isatty() or bool(os.environ.get("COLUMNS"))
+
+
+def hanging(text: str, indent: int, width: int) -> str:
+    """*text* in lines for a column that begins at *indent*. Words and `commands` stay whole, so they can be copied."""
+    glued = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+    first, *more = textwrap.wrap(glued, max(1, width - indent), break_long_words=False, break_on_hyphens=False) or [""]
+    return "\n".join([first, *(" " * min(indent, width - len(line)) + line for line in more)]).replace("\0", " ")
 
 
 def print_json(document: Mapping[str, Any]) -> None:
@@ -96,8 +113,8 @@ def status_cell(status: str) -> Text:
 
 
 def table(title: str, columns: Sequence[str], *, right: Sequence[str] = (), fold: Sequence[str] = ()) -> Table:
-    """An empty table. Columns in *right* are aligned to the right; columns in *fold* may take several lines."""
-    made = Table(title=title, title_justify="left", title_style="bold", box=box.SIMPLE_HEAD, pad_edge=False)
+    """An empty table. Columns in *right* are aligned to the right; those in *fold* may take several lines."""
+    made = FittedTable(title=title, title_justify="left", title_style="bold", box=box.SIMPLE_HEAD, pad_edge=False)
     for name in columns:
         made.add_column(
             name,

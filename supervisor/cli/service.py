@@ -46,7 +46,7 @@ def run(
     name: Annotated[str | None, typer.Option(help="Name of this supervisor (default: the host's name).")] = None,
     run_dir: RunDir = None,
     log_format: Annotated[
-        str | None, typer.Option(help="console or json (default: console on a terminal, else json).")
+        str | None, typer.Option(help="short, console (every event) or json (default: short on a terminal, else json).")
     ] = None,
     log_level: Annotated[str | None, typer.Option(help=f"{_LEVELS} (default: info).")] = None,
     migrate: Annotated[bool, typer.Option("--migrate", help="Create or upgrade the schema first.")] = False,

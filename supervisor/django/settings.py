@@ -16,6 +16,10 @@ from django.conf import settings
 PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which web processes do not need
 
 
+exported: Final[set[str]] = set()
+"""The variables that `export` has set in this process."""
+
+
 def given() -> dict[str, str]:
     """The settings of the service that settings.py defines, as texts."""
     names = [name for name in dir(settings) if name.startswith(PREFIX)]
@@ -25,8 +29,9 @@ def given() -> dict[str, str]:
 def export() -> None:
     """Make the settings of settings.py the defaults of the environment variables."""
     for name, text in given().items():
-        if f"{name}_FILE" not in os.environ:
-            os.environ.setdefault(name, text)
+        if f"{name}_FILE" not in os.environ and name not in os.environ:
+            os.environ[name] = text
+            exported.add(name)
 
 
 def names_database() -> bool:

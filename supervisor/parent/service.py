@@ -22,6 +22,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.parts import Parts
 from supervisor.parent.periodic import wait_at_most
+from supervisor.parent.reporting.greeting import greet
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.schema_check import schema_ready
 from supervisor.parent.stop_requests import StopRequests
@@ -30,7 +31,7 @@ from supervisor.parent.until_idle import UntilIdle
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
-from supervisor.runtime.log import get_logger
+from supervisor.runtime.log import get_logger, is_short
 from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
@@ -93,6 +94,8 @@ class Parent:
             self._workers.dashboard.start()  # first: people need it most when the rest does not start
         self._reporting.say_state(ServiceState.STARTING)
         log.info("supervisor.starting", pid=os.getpid(), version=VERSION, **self._settings.chosen())
+        if is_short():
+            greet(self._settings, self._workers.fleet, self._reporting.port)
         too_short = stop_budget.shortage(self._settings.drain_timeout_s, self._settings.termination_grace_s)
         if too_short is not None:
             log.warning("grace.short", reason=too_short)

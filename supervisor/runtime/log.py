@@ -26,6 +26,7 @@ from __future__ import annotations
 import atexit
 import logging
 import multiprocessing.util
+import os
 import sys
 import threading
 from collections.abc import Callable, Mapping, MutableMapping
@@ -37,6 +38,7 @@ from supervisor.runtime.lean_structlog import structlog
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
 from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask
+from supervisor.runtime.short_line import ShortLine
 
 __all__ = [
     "LogThrottle",
@@ -52,6 +54,8 @@ __all__ = [
     "enabled",
     "flush",
     "get_logger",
+    "is_short",
+    "keeps_up",
     "mask",
     "owner",
 ]
@@ -111,6 +115,16 @@ def enabled(level: LogLevel) -> bool:
     return logging.getLevelNamesMapping()[level.upper()] >= _least
 
 
+def is_short() -> bool:
+    """Whether the format is `short`. Then the start has lines of its own, and each job has one."""
+    return isinstance(_renderer, ShortLine)
+
+
+def keeps_up() -> bool:
+    """Whether the reader of the log keeps up. If not, lines of little worth must leave the room to warnings."""
+    return _lines is None or _lines.keeps_up
+
+
 def _bound_fields() -> dict[str, Any]:
     bound, _ = _bound.get()
     found = {**_process, **bound()}
@@ -125,12 +139,12 @@ def get_logger(name: str) -> Any:
 
 
 def configure(
-    format: Literal["auto", "console", "json"] = "auto", level: LogLevel = "info", stream: TextIO | None = None
+    format: Literal["auto", "short", "console", "json"] = "auto", level: LogLevel = "info", stream: TextIO | None = None
 ) -> None:
     """Set up the logging of this process; a later call replaces an earlier one.
 
     Args:
-        format: auto means console on a terminal, and json elsewhere.
+        format: auto means short on a terminal (console at the level debug), and json elsewhere.
         stream: A stream with a file descriptor; None means stderr.
     """
     global _lines, _renderer, _least
@@ -141,6 +155,8 @@ def configure(
         _lines.close()
     if format == "json" or (format == "auto" and not terminal):
         _renderer = structlog.processors.JSONRenderer(default=_plain, ensure_ascii=False)
+    elif format == "short" or (format == "auto" and level != "debug"):
+        _renderer = ShortLine(colors=terminal and not os.environ.get("NO_COLOR"))
     else:
         _renderer = ConsoleLine(colors=terminal)
     _lines = LogWriter(out.fileno(), notice=_dropped_notice)

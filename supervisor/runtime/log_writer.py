@@ -56,7 +56,7 @@ class LogWriter:
         self._reported = self.dropped
 
     def put(self, line: str) -> None:
-        if self._closed:
+        if self._closed or not line:
             return
         if self._queue.qsize() >= self._limit:
             with self._lock:
@@ -67,6 +67,11 @@ class LogWriter:
             with self._lock:
                 if self._thread is None:
                     self._start()
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether most of the queue is free."""
+        return self._queue.qsize() < self._limit // 4
 
     def _start(self) -> None:
         thread = threading.Thread(target=self._run, name="log-writer", daemon=True)

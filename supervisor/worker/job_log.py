@@ -17,15 +17,19 @@ Always true: a line names the job with the same fields as the lines of its handl
 `attempt`. There is at most one line a second for each event and kind. `suppressed` in the next line counts the jobs
 that got none; if no next line comes, a line is written for the count alone. So lines and suppressed lines add up to all
 jobs. The story of a job is complete in any case, because the database keeps its errors (`supervisor jobs story`).
+
+In the format `short` every end is at the level info or above, and gets its own line while a terminal can show them.
 """
 
+import time
 from typing import Final
 
 from supervisor.model.claims import SettledJob
-from supervisor.runtime.log import LogThrottle, enabled, get_logger
+from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short, keeps_up
 from supervisor.worker.run import Run
 
 _EVERY_S: Final = 1.0
+_MOST_SHOWN: Final = 1000  # lines of one worker in a second, in the format `short`
 _AGAIN: Final = {
     "failed": ("warning", "job.failed"),
     "interrupted": ("info", "job.interrupted"),
@@ -49,7 +53,9 @@ class JobLog:
     def __init__(self) -> None:
         self._repeats = LogThrottle(_EVERY_S)
         self._levels: dict[str, str] = {}
-        self.each: Final = enabled("debug")
+        self._debug = enabled("debug")
+        self._second = self._shown = 0
+        self.each: Final = self._debug or (is_short() and enabled("info"))
         """Whether every end gets a line, including successes."""
 
     def stored(self, run: Run, answer: SettledJob) -> None:
@@ -63,7 +69,8 @@ class JobLog:
         level, event = over or _AGAIN.get(outcome.event) or ("", "")
         if not event or (level == "debug" and not self.each):
             return
-        suppressed = 0 if self.each else self._repeats.allow((event, run.job.kind))
+        level = "info" if level == "debug" and not self._debug else level
+        suppressed = self._allow(event, run)
         if suppressed is None:
             return
         facts = run.log_fields() | {"max_attempts": run.job.max_attempts}
@@ -88,6 +95,21 @@ class JobLog:
                 getattr(log, self._levels[event])(event, kind=kind, suppressed=suppressed)
 
     def done(self, run: Run) -> None:
-        """Log that *run* succeeded, at the level debug."""
+        """Log that *run* succeeded, if every end gets a line."""
+        if not self.each or (suppressed := self._allow("job.done", run)) is None:
+            return
+        level = self._levels["job.done"] = "debug" if self._debug else "info"
+        more = {"suppressed": suppressed} if suppressed else {}
+        getattr(log, level)("job.done", **run.log_fields(), took_s=round(run.ended - run.started, 3), **more)
+
+    def _allow(self, event: str, run: Run) -> int | None:
+        """None if this end gets no line. Otherwise the number of suppressed lines that it reports."""
+        if self._debug:
+            return 0
         if self.each:
-            log.debug("job.done", **run.log_fields(), took_s=round(run.ended - run.started, 3))
+            second = int(time.monotonic())
+            self._shown = self._shown + 1 if second == self._second else 1
+            self._second = second
+            if self._shown <= _MOST_SHOWN and keeps_up():
+                return 0
+        return self._repeats.allow((event, run.job.kind))

@@ -142,6 +142,7 @@ class ResultWriter:
                 )
             if run.finished:
                 self._count_done([run])
+                self._job_log.done(run)
             self._board.free(run.entry)
             self._counts.settled()
         elif run.spent is not None:

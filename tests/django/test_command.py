@@ -55,3 +55,19 @@ def test_the_service_runs_the_tasks_of_the_project(site: Any, db: Database, tmp_
         _, log = service.communicate(timeout=40)
     assert service.returncode == 0, log
     assert connection.settings_dict["PASSWORD"] not in log
+
+
+def test_a_file_of_variables_reaches_settings_py_and_wins_over_its_defaults(db: Database, tmp_path: Path) -> None:
+    (tmp_path / "manage.py").write_text(MANAGE)
+    (tmp_path / "own.py").write_text("from tests.support.project.settings import *\nSUPERVISOR_SCHEMA = 'other'\n")
+    (tmp_path / ".env").write_text(f"EFFECTS_DATABASE_URL='{db.conninfo}'\nSUPERVISOR_SCHEMA=supervisor\n")
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "EFFECTS_"))}
+    db.execute("insert into supervisor.job (kind) values ('of.this.database')")
+
+    done = subprocess.run(
+        [sys.executable, "manage.py", "supervisor", "--settings=own", "jobs", "list", "--env-file", ".env"],
+        cwd=tmp_path, env={**env, "PYTHONPATH": str(ROOT)}, capture_output=True, text=True, timeout=60,
+    )  # fmt: skip
+
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "of.this.database" in done.stdout

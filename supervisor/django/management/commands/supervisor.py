@@ -11,16 +11,20 @@ Elsewhere: the commands (cli/); finding handlers (django/discovery.py).
 
 import argparse
 import os
+import subprocess
 import sys
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
 from supervisor.adapters.django import address
+from supervisor.cli import env_files
 from supervisor.cli.app import main, run
+from supervisor.cli.error_report import report
 from supervisor.django.checks import check_address
 from supervisor.django.database import queue_connection
-from supervisor.django.settings import names_database
+from supervisor.django.settings import exported, names_database
+from supervisor.errors import SettingsInvalid
 
 _OF_DJANGO = ("--settings", "--pythonpath")
 
@@ -34,6 +38,7 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Pass the words of the command line on as they are: the options are not Django's."""
         words = without_django(argv[2:])
+        start_again_with_env_files(words)
         if words[:1] in (["run"], ["doctor"]):
             for problem in check_address():
                 if not problem.is_silenced():
@@ -51,6 +56,25 @@ class Command(BaseCommand):
         code = run([*args, *options["words"]], "manage.py supervisor")
         if code:
             raise CommandError(f"supervisor ended with code {code}", returncode=code)
+
+
+def start_again_with_env_files(words: list[str]) -> None:
+    """If --env-file adds variables, start manage.py again with them: settings.py has been read without them."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument(env_files.OPTION, action="append", nargs="?", default=[])
+    paths = filter(None, parser.parse_known_args(words)[0].env_file)
+    environment = {name: value for name, value in os.environ.items() if name not in exported}
+    try:
+        added, _ = env_files.read(paths, environment)
+    except SettingsInvalid as error:
+        sys.exit(report(error))
+    if not added:
+        return
+    sys.stdout.flush()
+    again = [sys.executable, *sys.orig_argv[1:]]
+    if sys.platform == "win32":  # its exec does not wait for the program
+        sys.exit(subprocess.call(again, env=environment | added))
+    os.execve(sys.executable, again, environment | added)  # noqa: S606 - it starts only itself
 
 
 def prepare() -> None:

@@ -1,0 +1,155 @@
+"""The option --env-file, which every command has, and the warning about a `.env` that was not read.
+
+    an option > a variable of the environment > the last file > the first file > the default
+
+The variables go into the environment of this process, so handlers, workers and all other processes inherit them.
+
+Always true: no file is read into the environment unless the option names it.
+
+Elsewhere: the syntax of the files (settings/env_file.py); manage.py (django/management/commands/supervisor.py).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from supervisor.errors import SettingsInvalid
+
+OPTION: Final = "--env-file"
+_USUAL: Final = Path(".env")
+_NAMED: Final = 3
+
+_overruled: list[str] | None = None  # what the environment sets otherwise than the files; None: no file was named
+
+
+class CommandWithEnvFile(TyperCommand):
+    """A command that has the option. It reads the files before it runs."""
+
+    def __init__(self, *args: Any, **given: Any) -> None:
+        super().__init__(*args, **given)
+        self.params.append(_option())
+
+    def invoke(self, ctx: Any) -> Any:
+        """Read the files, then run the command."""
+        _take(ctx.meta.get(OPTION, ()))
+        return super().invoke(ctx)
+
+
+class GroupWithEnvFile(TyperGroup):
+    """A group that takes the option before the name of its command."""
+
+    def __init__(self, *args: Any, **given: Any) -> None:
+        super().__init__(*args, **given)
+        self.params.append(_option())
+
+
+def _note(ctx: typer.Context, paths: list[str] | None) -> None:
+    ctx.meta.setdefault(OPTION, []).extend(paths or ())
+
+
+_EnvFile = Annotated[
+    list[str] | None,
+    typer.Option(
+        OPTION,
+        metavar="FILE",
+        expose_value=False,
+        callback=_note,
+        show_default=False,
+        help="Read variables from a file such as .env; those of the environment win. Repeatable.",
+    ),
+]
+
+
+@cache
+def _option() -> Any:
+    """The option for the parser. Its class differs between releases of typer, so typer makes it."""
+    only = typer.Typer(add_completion=False)
+
+    @only.command()
+    def command(env_file: _EnvFile = None) -> None: ...
+
+    return typer.main.get_command(only).params[0]
+
+
+def read(paths: Iterable[str], environ: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+    """What the files add to *environ*, and the names to which it gives other values. Raises SettingsInvalid."""
+    from supervisor.settings.env_file import read_env_file
+
+    taken = {_meaning(name): value for name, value in environ.items()}
+    added: dict[str, str] = {}
+    overruled = set()
+    for path in paths:
+        of_file = read_env_file(Path(path).expanduser(), {**added, **environ})
+        new = {name: value for name, value in of_file.items() if _meaning(name) not in taken}
+        overruled |= {name for name, value in of_file.items() if taken.get(_meaning(name), value) != value}
+        replaced = set(map(_meaning, new))
+        added = {name: value for name, value in added.items() if _meaning(name) not in replaced} | new
+    return added, sorted(overruled)
+
+
+def _meaning(name: str) -> str:
+    """One name for all spellings of a setting: in small letters, and as the path of a file."""
+    return name.upper().removesuffix("_FILE") if name.upper().startswith("SUPERVISOR_") else name
+
+
+def _take(paths: Sequence[str]) -> None:
+    global _overruled
+    _overruled = None
+    if not paths:
+        return
+    added, _overruled = read(paths, os.environ)
+    os.environ.update(added)
+    # Python has read these two at its start.
+    sys.path[:0] = [os.path.abspath(entry) for entry in added.get("PYTHONPATH", "").split(os.pathsep) if entry]
+    if "TZ" in added and sys.platform != "win32":
+        time.tzset()
+
+
+def warn() -> None:
+    """Log what a user may think is in effect but is not. Call this once the log is set up."""
+    from supervisor.runtime.log import get_logger
+
+    if _overruled:
+        reason = f"the environment or an option sets {_listed(_overruled)} too, and wins over {OPTION}"
+        get_logger("settings").warning("env_file.overruled", reason=reason)
+    elif _overruled is None and (names := _unread()):
+        reason = f"{_USUAL} sets {_listed(names)}, but is not read: add {OPTION} {_USUAL}"
+        get_logger("settings").warning("env_file.unread", reason=reason)
+
+
+def _unread() -> list[str]:
+    """Our settings in the `.env` of this directory, unless a shell or a tool has put them into the environment."""
+    from supervisor.settings import Settings, variable
+    from supervisor.settings.env_file import read_env_file, text_of
+
+    if not os.path.isfile(_USUAL):  # it may be a virtual environment, or the pipe of a password manager
+        return []
+    try:
+        text = text_of(_USUAL)
+    except SettingsInvalid:  # nobody has asked for this file, so it may be anything
+        return []
+    ours = set(map(variable, Settings.model_fields))
+    written = re.findall(r"^[\s\ufeff]*(?:export\s+)?(\w+)\s*=", text, re.MULTILINE)
+    names = [name for name in dict.fromkeys(written) if _meaning(name) in ours]
+    is_set = set(map(_meaning, os.environ))
+    if missing := [name for name in names if _meaning(name) not in is_set]:
+        return missing
+    try:
+        values = read_env_file(_USUAL, os.environ)
+    except SettingsInvalid:  # a shell can read more than we do
+        return []
+    return [] if any(os.environ.get(name) == values.get(name) for name in names) else names
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")

@@ -1,0 +1,129 @@
+"""A log line for somebody who watches a terminal: the format `short`.
+
+    handlers   email.welcome                              the start
+    09:14:02 job 7 email.welcome done in 12 ms            the end of a run
+    09:14:03 warning worker.exited slot=1 code=-9         any other event
+
+Always true: only the events in ROUTINE get no line, and only at the level info. So no warning or error is hidden, and
+nothing that a handler logs. No text reaches the terminal as a control character.
+
+Elsewhere: what a line contains (log.py); the format with every event and field (console_line.py); what the start says
+(parent/reporting/greeting.py).
+"""
+
+from collections.abc import Mapping, MutableMapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from supervisor.runtime.formatting import count, escaped, length
+
+START: Final = "supervisor.greeting"
+"""The event of a line of the start. Its fields are `label` and `text`."""
+ROUTINE: Final = frozenset({
+    "supervisor.starting", "supervisor.ready", "supervisor.drained", "listener.listening",
+    "worker.started", "worker.ready", "worker.draining", "worker.drained",
+    "dashboard.started", "dashboard.stopped", "relay.started", "consume.started",
+    "embedded_postgres.started", "embedded_postgres.joined", "embedded_postgres.left_running",
+    "embedded_postgres.stopped", "embedded_postgres.programs_copied",
+    "history.busy", "history.dropped", "rebuild.begun", "rebuild.done", "rebuild.cleared", "rebuild.gave_way",
+    "sweep.repaired", "jobs.given_back",
+})  # fmt: skip
+
+_RED: Final = "31"
+_GREEN: Final = "32"
+_YELLOW: Final = "33"
+_DIM: Final = "2"
+_LEVELS: Final = {"warning": _YELLOW, "error": _RED, "critical": _RED}
+_ENDS: Final = {
+    "job.done": "done",
+    "job.failed": "failed",
+    "job.dead": "dead",
+    "job.cancelled": "cancelled",
+    "job.expired": "expired",
+    "job.interrupted": "interrupted",
+    "job.snoozed": "snoozed",
+    "job.waiting": "waits",
+    "job.unavailable": "waits for what it needs",
+    "job.unknown_kind": "has no handler here",
+    "job.no_key": "cannot be decrypted here",
+}
+_OF_EVERY_LINE: Final = frozenset({"timestamp", "level", "event", "logger", "worker"})
+_OF_EVERY_JOB: Final = frozenset({"job_id", "kind", "queue", "attempt", "slot", "trace_id", "span_id"})
+_OF_SEVERAL_LINES: Final = ("traceback", "exception", "stack")
+
+
+class ShortLine:
+    """Renders the fields of one event. An empty text means that the event gets no line."""
+
+    def __init__(self, *, colors: bool) -> None:
+        self._colors = colors
+
+    def __call__(self, logger: Any, method: str, fields: MutableMapping[str, Any]) -> str:
+        event, level = str(fields.get("event")), str(fields.get("level"))
+        if level == "info" and "job_id" not in fields and "job_ids" not in fields:
+            if event in ROUTINE or (event == "supervisor.stopped" and fields.get("code") == 0):
+                return ""
+            if event == START:
+                return self._labelled(fields["label"], fields["text"])
+            if event == "dashboard.serving":
+                return self._labelled("dashboard", fields["address"])
+        at = datetime.now(UTC).astimezone()
+        if event in _ENDS and fields.get("logger") == "worker" and "kind" in fields:
+            text = self._end(_ENDS[event], level, fields)
+        elif event == "supervisor.stopping":
+            text = _stopping(fields)
+        else:
+            text = self._other(event, level, fields)
+        return f"{self._painted(f'{at:%H:%M:%S}', _DIM)} {text}"
+
+    def _labelled(self, label: str, text: str) -> str:
+        return self._painted(f"{label:<10} ", _DIM) + escaped(text) if label else escaped(text)
+
+    def _end(self, end: str, level: str, fields: Mapping[str, Any]) -> str:
+        kind = escaped(str(fields["kind"]))
+        end_shown = self._painted(end, _GREEN if end == "done" else _LEVELS.get(level, ""))
+        if "job_id" not in fields:
+            return f"{count(fields.get('suppressed', 0))} more of {kind}: {end_shown}"
+        text = f"job {fields['job_id']} {kind} {end_shown}"
+        if end == "done" and "took_s" in fields:
+            took_s = fields["took_s"]
+            text += f" in {max(1, round(took_s * 1000))} ms" if took_s < 1 else f" in {length(took_s)}"
+        notes = []
+        if "reason" in fields:
+            notes.append(escaped(str(fields["reason"])))
+        if end in ("failed", "dead") and "max_attempts" in fields:
+            notes.append(f"attempt {fields['attempt']} of {fields['max_attempts']}")
+        if fields.get("retry_in_s"):
+            notes.append(f"due in {length(fields['retry_in_s'])}")
+        if "suppressed" in fields:
+            notes.append(f"and {count(fields['suppressed'])} more")
+        text += f" ({', '.join(notes)})" if notes else ""
+        return f"{text}: {escaped(str(fields['error']))}" if "error" in fields else text
+
+    def _other(self, event: str, level: str, fields: Mapping[str, Any]) -> str:
+        words = [] if level == "info" else [self._painted(escaped(level), _LEVELS.get(level, _DIM))]
+        known = _OF_EVERY_LINE.union(_OF_SEVERAL_LINES)
+        if fields.keys() >= {"job_id", "kind"}:
+            words.append(escaped(f"job {fields['job_id']} {fields['kind']}:"))
+            known |= _OF_EVERY_JOB
+        words.append(escaped(event))
+        words += (
+            self._painted(f"{escaped(str(key))}=", _DIM) + _value(value)
+            for key, value in fields.items()
+            if key not in known
+        )
+        below = (line for key in _OF_SEVERAL_LINES if fields.get(key) for line in str(fields[key]).splitlines())
+        return "\n    ".join([" ".join(words), *map(escaped, below)])
+
+    def _painted(self, text: str, code: str) -> str:
+        return f"\x1b[{code}m{text}\x1b[0m" if self._colors and code else text
+
+
+def _stopping(fields: Mapping[str, Any]) -> str:
+    if "reason" in fields:
+        return f"stopping: {escaped(str(fields['reason']))}"
+    return f"stopping ({fields.get('signal')}): running jobs get {length(fields.get('drain_timeout_s'))} to finish"
+
+
+def _value(value: object) -> str:
+    return value if isinstance(value, str) and value.isprintable() and value and " " not in value else repr(value)
