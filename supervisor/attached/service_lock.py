@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from supervisor.attached.service_process import hold, let_go
+from supervisor.runtime.platform.this_process import pid_namespace
 
 if TYPE_CHECKING:
     from supervisor.settings import Settings
@@ -31,7 +32,7 @@ class ServiceLock:
     """The lock that a process holds while it runs the service of *settings*."""
 
     def __init__(self, settings: Settings) -> None:
-        what = (settings.redacted(), os.getcwd(), _namespace())
+        what = (settings.redacted(), os.getcwd(), pid_namespace())  # containers may share a directory
         digest = hashlib.sha256(repr(what).encode()).hexdigest()[:16]
         self._path = Path(settings.run_dir, f"{_PREFIX}{os.getpgrp()}-{digest}")
         self._fd: int | None = None
@@ -97,11 +98,3 @@ class ServiceLock:
                 self._path.unlink()
             let_go(fd)
             os.close(fd)
-
-
-def _namespace() -> int:
-    """The number of this process's pid namespace. Containers may share a directory, and have the same pids."""
-    try:
-        return os.stat("/proc/self/ns/pid").st_ino
-    except OSError:
-        return 0

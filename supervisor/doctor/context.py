@@ -6,14 +6,14 @@ Elsewhere: running the checks (runner.py).
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from supervisor.db.queries.database_health import TableHealth
 from supervisor.db.queries.doctor import Asker, ServerFacts, hears
+from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.settings import Settings
 
 T = TypeVar("T")
-CGROUP: Final = Path("/sys/fs/cgroup")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class Context:
     kinds: frozenset[str] | None = None
     purpose: str = "worker"
     limits: Thresholds = field(default_factory=Thresholds)
-    cgroup: Path = CGROUP
+    cgroup: Path = ROOT
     _known: dict[str, Any] = field(default_factory=dict)
 
     @property

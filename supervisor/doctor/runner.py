@@ -27,9 +27,10 @@ from supervisor.doctor.checks import (
     tables,
     vacuum,
 )
-from supervisor.doctor.context import CGROUP, Context, Thresholds
+from supervisor.doctor.context import Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
 from supervisor.runtime.formatting import clean
+from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -108,7 +109,7 @@ async def examine(
     """
     limits = limits or Thresholds()
     ask = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
-    context = Context(settings, ask, address, kinds, purpose, limits, cgroup or CGROUP)
+    context = Context(settings, ask, address, kinds, purpose, limits, cgroup or ROOT)
     findings: list[Finding] = []
     skipped: list[str] = []
     schema_missing = False

@@ -10,16 +10,16 @@ process of its own.
 Elsewhere: the same for network connections (outside_calls.py).
 """
 
-import ctypes
 import errno
 import os
 import re
-import struct
 import sys
 import tempfile
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
+
+from supervisor.runtime.platform import sandbox, this_process
 
 file_changes: Final[list[str]] = []
 
@@ -34,13 +34,6 @@ _REFUSAL_TEXTS: Final = re.compile(
     f"{os.strerror(errno.EACCES)}|{os.strerror(errno.EXDEV)}|unable to open database|readonly database", re.IGNORECASE
 )
 _WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
-_SEMAPHORES: Final = "/dev/shm"  # noqa: S108 - the C library keeps the locks of multiprocessing there
-
-_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # the same on every architecture
-_NO_NEW_PRIVILEGES: Final = 38
-_WRITE: Final = 1 << 1
-#: By the version of Landlock: writing, and removing and making entries; then moving them; then truncating.
-_RIGHTS: Final = (_WRITE | 0x1FF0, 1 << 13, 1 << 14)
 
 
 def refuse_file_changes(scratch: str) -> bool:
@@ -52,36 +45,12 @@ def refuse_file_changes(scratch: str) -> bool:
     os.environ["TMPDIR"] = tempfile.tempdir = scratch
     sys.dont_write_bytecode = True
     sys.addaudithook(partial(_refuse, Path(scratch).resolve()))
-    return sys.platform == "linux" and _restrict(scratch)
+    return sandbox.confine_writes(scratch)
 
 
 def speaks_of_file_refusal(error: str) -> bool:
     """Whether *error* is what a library says if it may not change a file."""
     return _REFUSAL_TEXTS.search(error) is not None
-
-
-def _restrict(scratch: str) -> bool:
-    libc = ctypes.CDLL(None)
-
-    def call(*words: int | bytes | None) -> int:
-        return int(libc.syscall(*(ctypes.c_long(word) if isinstance(word, int) else word for word in words)))
-
-    version = call(_CREATE_RULESET, None, 0, 1)
-    if version < 1:
-        return False
-    rights = sum(_RIGHTS[:version])
-    rules = call(_CREATE_RULESET, struct.pack("Q", rights), 8, 0)
-    if rules < 0:
-        return False
-    for path, allowed in ((scratch, rights), (_SEMAPHORES, rights), ("/dev", _WRITE)):
-        if Path(path).is_dir():
-            place = os.open(path, os.O_PATH)
-            call(_ADD_RULE, rules, 1, struct.pack("=Qi", allowed, place), 0)
-            os.close(place)
-    libc.prctl(*map(ctypes.c_ulong, (_NO_NEW_PRIVILEGES, 1, 0, 0, 0)))
-    restricted = call(_RESTRICT_SELF, rules, 0) == 0
-    os.close(rules)
-    return restricted
 
 
 def _refuse(scratch: Path, event: str, arguments: tuple[Any, ...]) -> None:
@@ -91,17 +60,23 @@ def _refuse(scratch: Path, event: str, arguments: tuple[Any, ...]) -> None:
         if isinstance(arguments[place], int):  # a file that is open already
             continue
         directory = -1 if start is None else arguments[start]
-        path = Path(f"/proc/self/fd/{directory}" if directory >= 0 else "", os.fsdecode(arguments[place]))
+        base = this_process.path_of(directory) if directory >= 0 else ""
+        path = Path(base or "", os.fsdecode(arguments[place]))
+        if base is None and not path.is_absolute():  # it may be anywhere
+            _deny(path)
         # These change a link itself, and not the file that it points to.
         path = path.parent.resolve() / path.name if event in ("os.remove", "os.rename") else path.resolve()
-        if path.is_relative_to(scratch) or _changes_nothing(event, path):
-            continue
-        if str(path) not in file_changes:
-            file_changes.append(str(path))
-        raise PermissionError(errno.EACCES, "a rehearsal changes no file", str(path))
+        if not (path.is_relative_to(scratch) or _changes_nothing(event, path)):
+            _deny(path)
+
+
+def _deny(path: Path) -> NoReturn:
+    if str(path) not in file_changes:
+        file_changes.append(str(path))
+    raise PermissionError(errno.EACCES, "a rehearsal changes no file", str(path))
 
 
 def _changes_nothing(event: str, path: Path) -> bool:
     if event == "open":  # /dev/null, a terminal, or the pipe behind /dev/stderr
-        return path.is_char_device() or path.is_relative_to("/proc")
+        return path.is_char_device() or this_process.is_of_a_process(path)
     return os.path.lexists(path) if event == "os.mkdir" else event == "os.remove" and not os.path.lexists(path)

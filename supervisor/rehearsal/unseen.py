@@ -24,6 +24,8 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 
+from supervisor.runtime.platform import this_process
+
 _STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn")
 _FORKS: Final = ("os.fork", "os.forkpty")
 _UNNAMED: Final = "another process"
@@ -86,23 +88,18 @@ def _importing() -> bool:
     return "_find_and_load" in [frame.f_code.co_name for frame, _ in walk_stack(inspect.currentframe())]
 
 
-def _children() -> tuple[int, set[str]]:
+def _children() -> tuple[int, set[int]]:
     """A number that grows with each child that has ended, and the children that live."""
-    living: set[str] = set()
-    for listed in Path("/proc/self/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            living.update(listed.read_text().split())
-    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt, living
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt, set(this_process.children())
 
 
 def _open_files() -> dict[str, tuple[int, int]]:
     """The time and size of each file that is open for writing, except for the process's own output."""
     found = {}
     output = os.fstat(2)
-    for link in Path("/proc/self/fd").glob("*"):
+    for fd, file in this_process.descriptors().items():
         with suppress(OSError):  # it was closed meanwhile
-            file = link.stat()
-            writable = stat.S_ISREG(file.st_mode) and file.st_nlink and link.lstat().st_mode & stat.S_IWUSR
+            writable = stat.S_ISREG(file.st_mode) and file.st_nlink and this_process.flags_of(fd) & os.O_ACCMODE
             if writable and not os.path.samestat(file, output):
-                found[str(link.readlink())] = file.st_mtime_ns, file.st_size
+                found[this_process.path_of(fd) or f"descriptor {fd}"] = file.st_mtime_ns, file.st_size
     return found

@@ -1,7 +1,7 @@
 """Time: the local monotonic clock, and an estimate of the database's clock.
 
 Every deadline in a process is a point on the monotonic clock, which cannot be
-set back. On Linux all processes of a machine share that clock, so the parent can
+set back. All processes of a machine share that clock, so the parent can
 pass such a point to a worker. Every stored time is in the database's time.
 `DbClock` converts between the two clocks. It learns the offset from replies that
 contain the database's current time.

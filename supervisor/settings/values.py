@@ -8,7 +8,6 @@ Elsewhere: which setting is read how (fields.py).
 from __future__ import annotations
 
 import ipaddress
-import math
 import os
 import re
 import tempfile
@@ -17,6 +16,7 @@ from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
+from supervisor.runtime.platform.cgroup import usable_cpus as usable_cpus
 from supervisor.settings.quoting import parts
 
 ALL_QUEUES: Final = "*"
@@ -111,21 +111,3 @@ def runtime_dir() -> Path:
                 "directory, or mount a tmpfs on /tmp"
             ]
         ) from None
-
-
-def usable_cpus(root: Path = Path("/sys/fs/cgroup")) -> int:
-    """How many processors this process may use, by its affinity mask and its container's quota, rounded up.
-
-    Args:
-        root: The directory of the control groups.
-    """
-    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    # cgroup version 2 has the quota in one file, version 1 in two.
-    for names in (("cpu.max",), ("cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us")):
-        try:
-            quota, period = " ".join((root / name).read_text() for name in names).split()
-            if int(quota) > 0:  # version 1 writes -1 if there is no quota
-                return max(1, min(count, math.ceil(int(quota) / int(period))))
-        except (OSError, ValueError):  # the other cgroup version, or no quota ("max")
-            continue
-    return count

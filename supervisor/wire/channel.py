@@ -5,8 +5,8 @@
 `send` adds a message to the pending ones and writes as much as the socket accepts now. The event loop writes the rest
 when the socket is writable again. The reader merges all wakes that it finds in its socket into one.
 
-The socket is SOCK_SEQPACKET: a packet arrives whole or not at all. So a writer that is killed leaves no half packet,
-and no length prefix can get out of step. A long message is sent as several packets.
+A packet arrives whole or not at all (runtime/platform/packets.py), so a writer that is killed leaves no half packet.
+A long message is sent as several packets.
 
     packet: one byte, "+" (more follows) or "." (the last), then up to 32 KiB
 
@@ -25,6 +25,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
+from supervisor.runtime.platform.packets import packets_of
 from supervisor.wire.messages import Message, Unreadable, Wake, decode, encode
 from supervisor.wire.outgoing import Outgoing, merge_wakes
 
@@ -32,11 +33,6 @@ FRAME_BYTES: Final = 32 * 1024
 MAX_MESSAGE_BYTES: Final = 8 * 1024 * 1024
 PACKETS_PER_TURN: Final = 100  # after so many packets, let other callbacks of the loop run
 INBOX: Final = 256
-
-
-def open_pair() -> tuple[socket.socket, socket.socket]:
-    """The parent's end and the worker's end. The parent closes the worker's end once the process has it."""
-    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
 
 class Channel:
@@ -56,6 +52,7 @@ class Channel:
     ) -> None:
         sock.setblocking(False)
         self._sock = sock
+        self._packets = packets_of(sock)
         self._loop = asyncio.get_running_loop()
         self._on_message = on_message
         self._on_eof = on_eof
@@ -113,7 +110,7 @@ class Channel:
         try:
             while True:
                 while self._frames:
-                    self._sock.send(self._frames[0])
+                    self._packets.send(self._frames[0])
                     self._frames.popleft()
                 message = self._pending.next()
                 if message is None:
@@ -207,7 +204,7 @@ class Channel:
         messages: list[Message] = []
         for _ in range(PACKETS_PER_TURN):
             try:
-                packet = self._sock.recv(FRAME_BYTES + 1)
+                packet = self._packets.recv(FRAME_BYTES + 1)
             except (BlockingIOError, InterruptedError):
                 return messages, False
             except ConnectionResetError:
@@ -247,9 +244,10 @@ def _frames(message: Message) -> Iterator[bytes]:
 def send_blocking(sock: socket.socket, message: Message, timeout: float) -> bool:
     """Send without an event loop: BootFailed is sent before there is one. False if it could not be sent."""
     sock.settimeout(timeout)
+    packets = packets_of(sock)
     try:
         for frame in _frames(message):
-            sock.send(frame)
+            packets.send(frame)
     except OSError:
         return False
     return True

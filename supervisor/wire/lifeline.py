@@ -31,6 +31,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from supervisor.runtime.platform.machine import boot_id, file_system
 from supervisor.wire import program_marks
 
 _LOCAL: Final = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"})
@@ -43,7 +44,7 @@ class Lifeline:
     def __init__(self, run_dir: Path, parent: int) -> None:
         self._dir = run_dir
         self._path = run_dir / f"{_PREFIX}{parent}"
-        self._boot = _boot_id()
+        self._boot = boot_id()
         self._gone: dict[int, int] = {}  # supervisors that are gone, with the descriptors that hold their locks
         self._own: int | None = None
         self._counts = False
@@ -134,27 +135,3 @@ def hold_on(run_dir: Path, parent: int) -> list[int]:
         return []
     fcntl.flock(held, fcntl.LOCK_SH | fcntl.LOCK_NB)
     return [held]
-
-
-def file_system(place: Path) -> str:
-    """The type of the file system of *place*, as the kernel names it; "" if it is unknown."""
-    real_path = os.path.realpath(place)
-    best, found = -1, ""
-    try:
-        lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
-    except OSError:
-        return ""
-    for line in lines:
-        mount, _, kind = line.partition(" - ")
-        point = mount.split()[4].encode("utf-8", "surrogateescape").decode("unicode_escape")
-        inside = point == "/" or real_path == point or real_path.startswith(f"{point}/")
-        if inside and len(point) >= best:  # if two are mounted on one directory, the later one covers the other
-            best, found = len(point), kind.split()[0]
-    return found
-
-
-def _boot_id() -> str:
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-    except OSError:
-        return ""

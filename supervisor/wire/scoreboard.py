@@ -19,18 +19,17 @@ worker's entries (parent/workers/crash_policy.py).
 
 from __future__ import annotations
 
-import fcntl
 import math
 import mmap
 import os
 import re
-import tempfile
 from collections import deque
 from collections.abc import Callable, Sequence
 from multiprocessing import context, reduction
 from typing import Any, Final
 
 from supervisor.runtime.clock import monotonic_ns
+from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
     CLAIM,
     COUNTED,
@@ -111,17 +110,7 @@ class Scoreboard:
         """An empty scoreboard, made by the parent. *entries* is at least concurrency + prefetch + max_unacked."""
         if not 1 <= entries <= 1_000_000:
             raise ValueError(f"a scoreboard has 1 to 1,000,000 entries, not {entries}")
-        size = HEADER + entries * ENTRY + FAULT
-        if hasattr(os, "memfd_create"):
-            fd = os.memfd_create("supervisor-board", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-            os.ftruncate(fd, size)
-            # If a handler could truncate the file, the parent's next read would end in a SIGBUS.
-            fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
-        else:
-            with tempfile.TemporaryFile() as file:
-                fd = os.dup(file.fileno())
-            os.ftruncate(fd, size)
-        board = cls(fd, entries)
+        board = cls(shared_memory.create("supervisor-board", HEADER + entries * ENTRY + FAULT), entries)
         TOP.pack_into(board._map, 0, MAGIC, entries)
         return board
 

@@ -37,6 +37,8 @@ from enum import Enum
 from multiprocessing import resource_tracker
 from typing import Any, Final
 
+from supervisor.runtime.platform import processes, this_process
+
 SETTLE_S: Final = 1.0
 """How long closing may take before something counts as open."""
 _MOST_OBJECTS: Final = 300_000
@@ -76,7 +78,9 @@ class BeforeImport:
     @classmethod
     def take(cls) -> BeforeImport:
         """The state of this process now."""
-        return cls(_files(), frozenset(_tasks()), frozenset(_children()), frozenset(sys.modules))
+        return cls(
+            _files(), frozenset(this_process.threads()), frozenset(this_process.children()), frozenset(sys.modules)
+        )
 
 
 def hazards(before: BeforeImport) -> list[Hazard]:
@@ -118,16 +122,12 @@ def described(found: Iterable[Hazard]) -> list[str]:
 
 
 def _files() -> dict[int, str]:
-    found = {}
-    for name in os.listdir("/proc/self/fd"):
-        with contextlib.suppress(OSError):  # the descriptor of the listing itself is closed by now
-            found[int(name)] = os.readlink(f"/proc/self/fd/{name}")
-    return found
+    return {fd: target for fd in this_process.descriptors() if (target := this_process.path_of(fd))}
 
 
 def _open_files(before: BeforeImport) -> Iterator[Hazard]:
     now = _files()
-    mapped = _mapped_files()
+    mapped = this_process.mapped_files()
     helper = getattr(resource_tracker._resource_tracker, "_fd", None)
     for fd, target in now.items():
         if before.files.get(fd) == target or fd == helper:
@@ -158,8 +158,7 @@ def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole
 
 def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
     """A regular file is a hazard if it is read: all processes that share it also share its position."""
-    with open(f"/proc/self/fdinfo/{fd}", encoding="ascii") as file:
-        flags = int(re.findall(r"flags:\s*([0-7]+)", file.read())[0], 8)
+    flags = this_process.flags_of(fd)
     if flags & os.O_APPEND or flags & os.O_ACCMODE == os.O_WRONLY:
         return None
     deleted = target.endswith(" (deleted)")
@@ -169,11 +168,6 @@ def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardR
     # An sqlite database that has no tables yet is an empty file.
     sqlite = head == b"SQLite format 3\0" or (not head and any(target in _databases(one) for one in gc.get_objects()))
     return f"{'sqlite database' if sqlite else 'file'} {target}", HazardRole.CLIENT
-
-
-def _mapped_files() -> frozenset[str]:
-    with open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file:
-        return frozenset(line.rstrip("\n").split(maxsplit=5)[5] for line in file if "/" in line)
 
 
 def _socket(fd: int) -> tuple[str, HazardRole] | None:
@@ -207,10 +201,6 @@ def _address(ask: Callable[[], Any]) -> str:
 # ---- threads and processes
 
 
-def _tasks() -> list[int]:
-    return [int(name) for name in os.listdir("/proc/self/task")]
-
-
 def _threads(before: BeforeImport) -> Iterator[Hazard]:
     for thread in threading.enumerate():
         if thread.native_id not in before.tasks and thread is not threading.main_thread():
@@ -227,7 +217,7 @@ def _function(thread: threading.Thread) -> str:
 
 def _native_threads(before: BeforeImport) -> list[Hazard]:
     """Threads that Python does not know. Numeric libraries end theirs before each fork, so fork once and look again."""
-    if set(_tasks()) <= before.tasks:
+    if set(this_process.threads()) <= before.tasks:
         return []
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # Python warns about a fork with threads
@@ -236,32 +226,20 @@ def _native_threads(before: BeforeImport) -> list[Hazard]:
         os._exit(0)
     os.waitpid(child, 0)
     found = []
-    for task in set(_tasks()) - before.tasks:
-        with contextlib.suppress(OSError), open(f"/proc/self/task/{task}/comm", encoding="utf-8") as file:
-            name = file.read().strip()
-            if name != "jemalloc_bg_thd":  # jemalloc starts it again after a fork
-                found.append(Hazard(f"thread {name} of a library", HazardRole.PART, ("thread", task)))
-    return found
-
-
-def _children() -> list[int]:
-    """The ids of this process's children."""
-    found = []
-    for task in _tasks():
-        with contextlib.suppress(OSError), open(f"/proc/self/task/{task}/children", encoding="ascii") as file:
-            found += [int(pid) for pid in file.read().split()]
+    for task in set(this_process.threads()) - before.tasks:
+        name = this_process.thread_name(task)
+        if name not in (None, "jemalloc_bg_thd"):  # jemalloc starts it again after a fork
+            found.append(Hazard(f"thread {name} of a library", HazardRole.PART, ("thread", task)))
     return found
 
 
 def _child_processes(before: BeforeImport) -> Iterator[Hazard]:
     helper = getattr(resource_tracker._resource_tracker, "_pid", None)
-    for pid in _children():
+    for pid in this_process.children():
         if pid in before.children or pid == helper:
             continue
-        with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            head, _, rest = file.read().rpartition(")")
-            if rest.split()[0] not in "ZX":
-                yield Hazard(f"process {pid} ({head.partition('(')[2]})", HazardRole.CLIENT, ("pid", pid))
+        if (status := processes.status(pid)) and not status.ended:
+            yield Hazard(f"process {pid} ({status.name})", HazardRole.CLIENT, ("pid", pid))
 
 
 # ---- places in the code

@@ -46,6 +46,7 @@ from supervisor.model.hooks import StartHook, hooks
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
 from supervisor.wire.channel import Channel, send_blocking
@@ -128,9 +129,10 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
         log.adopt_uncaught_errors()
         metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())
-        board.set_header(pid=os.getpid(), rss=_rss(), state=WorkerState.STARTING)
+        board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
+        program_marks.share_through(config.metrics_dir)
         programs.follow(program_marks.of_worker(config.parent, config.number))
         preload = sys.modules.get("supervisor.worker.preload")
         if preload is None:
@@ -303,7 +305,9 @@ class Worker:
                 kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
                 entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
                 declared = {kind: json.dumps(self._handlers[kind].declared) for kind in kinds}
-                self._channel.send(Ready(os.getpid(), self._session.id, kinds, _rss(), queues, entries, declared))
+                self._channel.send(
+                    Ready(os.getpid(), self._session.id, kinds, resident_bytes(), queues, entries, declared)
+                )
                 self._claim_loop.wake()
                 await self._until_draining()
             code = await self._shut_down(claim_loop, link, pools)
@@ -610,7 +614,7 @@ class Worker:
             running = len(self._executor.running)
             self._board.tick()
             try:
-                rss = _rss()
+                rss = resident_bytes()
             except OSError as error:
                 if error.errno == errno.EMFILE:
                     self._replace_worker("no file descriptors are left: handlers leak them")
@@ -636,9 +640,3 @@ async def _quietly(closing: Coroutine[None, None, None]) -> None:
         await closing
     except (Exception, asyncio.CancelledError) as error:
         logger.info("connection.not_closed", reason=repr(error))
-
-
-def _rss() -> int:
-    """Resident memory in bytes, shared pages included."""
-    with open("/proc/self/statm", "rb") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")

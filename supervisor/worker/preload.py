@@ -7,6 +7,8 @@ leaves nothing open: with a shared connection, one job could read the answer mea
                         '--a pool, a thread--> report it; the parent replaces this fork server by one that imports only
                                                the service's own code, and whose workers import the handlers themselves
 
+A spare process (from_spare.py) imports this module too. It always imports the handlers later, as a worker.
+
 If the handlers cannot be imported, the service must stop with the traceback. Python's fork server would lose the error,
 or die. So this module keeps the error, and the first worker reports it.
 
@@ -34,10 +36,12 @@ from supervisor import metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
+from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
 from supervisor.worker.leftovers import directory, exit_functions, programs, seeds
 from supervisor.worker.preload_names import (
+    HELD_SIGNALS,
     LATER_NAME,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
@@ -47,9 +51,12 @@ from supervisor.worker.preload_names import (
 )
 from supervisor.worker.registry import import_handlers
 
+_in_spare = multiprocessing.parent_process() is not None
+
 # systemd, a shell or a closing terminal may signal the whole process group. The parent handles that, and workers set
-# their own signal handlers. If the fork server died of the signal, every worker would look dead.
-for _number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+# their own signal handlers. If the fork server died of the signal, every worker would look dead. A spare has them
+# blocked.
+for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(_number, signal.SIG_IGN)
 
 statements.texts()  # load the SQL now: workers need it even if the files or their descriptors are gone
@@ -62,21 +69,17 @@ _libraries = os.environ.pop(LIBRARIES_VARIABLE, "[]")
 _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
-_later = _metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists()
+_later = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:
         os.environ["PYTHONPATH"] = _python_path
-if _metrics_dir is not None:
+if _metrics_dir is not None and not _in_spare:
     # Handlers may create metrics while they are imported. After the fork, these write to the files of each worker.
     metrics.setup(_metrics_dir, metrics.FORK_SERVER)
 for _library in json.loads(_libraries):
     with contextlib.suppress(ImportError):  # the code that needs the library reports it, in the worker
         importlib.import_module(_library)
-
-
-def _rss_mb() -> float:
-    return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
 def _import_here() -> None:
@@ -93,10 +96,10 @@ def _import_here() -> None:
 def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
-    before, began, size = BeforeImport.take(), time.monotonic(), _rss_mb()
+    before, began, size = BeforeImport.take(), time.monotonic(), resident_bytes()
     with seeds.noting_unseeded(), exit_functions.noting_registered():
         _import_here()
-    took_s, grown_mb = time.monotonic() - began, _rss_mb() - size
+    took_s, grown_mb = time.monotonic() - began, (resident_bytes() - size) / 2**20
     found: list[Hazard] = []
     if failure is None:
         try:
@@ -141,6 +144,7 @@ def handlers_imported(board: Scoreboard) -> bool:
         os._exit(exit_codes.OK)
 
     signal.signal(signal.SIGTERM, leave)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
     _import_here()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until the event loop sets its own signal handler
     _freeze()

@@ -5,6 +5,7 @@ is the fork server's report of what is open after the import, written before the
 fork server to leave the import to its workers.
 """
 
+import signal
 from typing import Final
 
 PATH_VARIABLE: Final = "_SUPERVISOR_SYS_PATH"
@@ -13,3 +14,5 @@ LIBRARIES_VARIABLE: Final = "_SUPERVISOR_LIBRARIES"
 METRICS_VARIABLE: Final = "_SUPERVISOR_METRICS_DIR"
 REPORT_NAME: Final = "open-after-import.json"
 LATER_NAME: Final = "import-after-fork"
+HELD_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""A spare process begins with these blocked, and unblocks them when it has become a worker."""

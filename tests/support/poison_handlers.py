@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from supervisor import Job, handler, outlive
-from supervisor.wire import program_marks
+from supervisor.runtime.platform import marks
 from tests.support.handlers import record
 
 MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.support.poison_handlers"
@@ -35,7 +35,8 @@ def _fork_child(seconds: float) -> int:
     if pid == 0:
         libc.usleep(int(seconds * 1e6))  # with every descriptor of the worker
         libc._exit(0)
-    resource.prlimit(pid, program_marks.LIMIT, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    if marks.way().inherited:
+        resource.prlimit(pid, marks.LIMIT, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     return pid
 
 

@@ -34,7 +34,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support import logins, once, proc, warm
+from tests.support import logins, once, proc, warm, without_linux
 from tests.support.database import SCHEMA, Database
 from tests.support.waiting import wait_until
 
@@ -82,7 +82,7 @@ class Service:
         self._log_bytes_per_s = log_bytes_per_s
         self._root = root
         self._arguments = arguments
-        self._under = under
+        self._under = under or (without_linux.launcher() if without_linux.EVERYWHERE else ())
         self._changed = threading.Condition()
         self._process: subprocess.Popen[bytes] | None = None
         self._reader: threading.Thread | None = None

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 import uvloop
 
-from supervisor.wire.channel import Channel, open_pair, send_blocking
+from supervisor.runtime.platform.packets import open_pair
+from supervisor.wire.channel import Channel, send_blocking
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,

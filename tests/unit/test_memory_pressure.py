@@ -12,11 +12,10 @@ from typing import Any
 
 import pytest
 
-from supervisor.parent.workers.cgroup import Memory, directories, memory
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.worker_states import ProcessState
-from supervisor.settings.values import usable_cpus
+from supervisor.runtime.platform.cgroup import Memory, directories, memory, usable_cpus
 from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
 from tests.support.waiting import wait_until
 

@@ -25,6 +25,7 @@ import psycopg
 
 from supervisor.db.embedded.installation import Account, AsUser
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid
+from supervisor.runtime.platform.processes import command_line
 
 START_DEADLINE_S: Final = 60.0  # crash recovery included
 STOP_DEADLINE_S: Final = 20
@@ -129,11 +130,8 @@ class Cluster:
             os.kill(pid, 0)
         except (OSError, ValueError):
             return None  # no file, or the process is dead: PostgreSQL then removes the file itself
-        try:
-            argv = Path(f"/proc/{pid}/cmdline").read_bytes()
-        except OSError:
-            return None if Path("/proc/self").exists() else pid
-        if os.fsencode(self.data) in argv:
+        words = command_line(pid)
+        if words == "" or (words is not None and str(self.data) in words):
             return pid
         for stale in (file, self.socket_dir / f".s.PGSQL.{PORT}.lock"):
             with contextlib.suppress(FileNotFoundError):

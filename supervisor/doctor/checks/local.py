@@ -1,12 +1,12 @@
 """Checks of the settings and of this machine. They need no database."""
 
 from collections.abc import Iterable
-from pathlib import Path
 
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
 from supervisor.runtime import stop_budget
 from supervisor.runtime.formatting import length
+from supervisor.runtime.platform.cgroup import memory_limit_mb
 from supervisor.settings import unknown_variables
 
 
@@ -90,15 +90,3 @@ async def memory(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok(f"{chosen.processes} workers may grow by {growth} MiB in all, of {limit} MiB")]
-
-
-def memory_limit_mb(cgroup: Path) -> int | None:
-    """The memory limit of this container in MiB, or None."""
-    for name in ("memory.max", "memory/memory.limit_in_bytes"):
-        try:
-            text = (cgroup / name).read_text().strip()
-        except OSError:
-            continue
-        if text.isdigit() and int(text) < 2**60:  # cgroup version 1 writes a number near 2^63 for "no limit"
-            return int(text) // 2**20
-    return None

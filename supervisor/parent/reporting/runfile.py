@@ -13,16 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-
-def started(pid: int) -> str | None:
-    """Return when *pid* started, in the kernel's clock ticks since boot. None if it is gone, "" if that cannot be
-    read."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
-    except (FileNotFoundError, ProcessLookupError):
-        return None if Path("/proc/self/stat").exists() else ""
-    except (OSError, IndexError):
-        return ""
+from supervisor.runtime.platform.processes import started
 
 
 class RunFile:
@@ -30,10 +21,11 @@ class RunFile:
 
     def __init__(self, run_dir: Path) -> None:
         self.path = run_dir / f"parent-{os.getpid()}.json"
+        self._started = started(os.getpid())
 
     def write(self, **facts: Any) -> None:
         """Write the state. If the directory cannot be written, only `supervisor drain` does not work."""
-        whole = {"pid": os.getpid(), "started": started(os.getpid()), **facts}
+        whole = {"pid": os.getpid(), "started": self._started, **facts}
         with contextlib.suppress(OSError):
             self.path.parent.mkdir(parents=True, exist_ok=True)
             fresh = self.path.with_suffix(".new")

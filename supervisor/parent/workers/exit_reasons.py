@@ -3,7 +3,6 @@
 import signal
 from typing import Final
 
-from supervisor.parent.workers.cgroup import directories
 from supervisor.runtime import exit_codes
 
 OUT_OF_MEMORY: Final = "memory"
@@ -53,15 +52,3 @@ def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool
     else:
         how = _CODES.get(code, f"exited with code {code}")
     return f"worker {number} (pid {pid}): {how}"
-
-
-def oom_kills() -> int:
-    """Return how many out-of-memory kills this process's control group has had; 0 if that cannot be read."""
-    for place in directories():
-        for name in ("memory.events", "memory.oom_control"):  # of version 2, of version 1
-            try:
-                lines = (place / name).read_text().splitlines()
-                return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
-            except (OSError, ValueError):  # no such file here; the root may have one
-                continue
-    return 0

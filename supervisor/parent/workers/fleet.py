@@ -29,12 +29,12 @@ from supervisor.metrics import clear_gauges, metrics, register_labels
 from supervisor.model.batch import MAX_BATCH
 from supervisor.parent.workers.crash_policy import Death
 from supervisor.parent.workers.crash_recovery import CrashRecovery
-from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY, death_word, oom_kills, say_death
+from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY, death_word, say_death
 from supervisor.parent.workers.failed_starts import FailedStarts
-from supervisor.parent.workers.fork_server import ForkServer, SpawnFailed
 from supervisor.parent.workers.limit_warnings import memory_there_is, senseless
 from supervisor.parent.workers.recycling import Recycling
 from supervisor.parent.workers.restarts import RestartBudget
+from supervisor.parent.workers.spawning import Spawner, SpawnFailed
 from supervisor.parent.workers.stuck_workers import StuckWorkers
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import Happened, ProcessState, Restart, restart
@@ -42,6 +42,7 @@ from supervisor.runtime import exit_codes
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.cgroup import oom_kills
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
@@ -70,13 +71,13 @@ class Fleet:
         *,
         settings: Settings,
         config: Callable[[int], WorkerConfig],
-        fork_server: ForkServer,
+        spawner: Spawner,
         link: Caller,
         metrics_dir: Path,
     ) -> None:
         self._settings = settings
         self._config = config
-        self._fork_server = fork_server
+        self._spawner = spawner
         self._metrics_dir = metrics_dir
         self.on_ready: Callbacks[[WorkerProcess, Ready]] = Callbacks()
         """Called with a worker that became ready, and its message about its handlers."""
@@ -141,9 +142,9 @@ class Fleet:
         return self._spawning > 0 or any(worker.state is ProcessState.STARTING for worker in self._workers.values())
 
     @property
-    def fork_server_pid(self) -> int | None:
+    def spawner_pid(self) -> int | None:
         """The pid of the fork server."""
-        return self._fork_server.pid
+        return self._spawner.pid
 
     def states(self) -> dict[str, int]:
         """Return how many workers are in each state."""
@@ -178,7 +179,7 @@ class Fleet:
             counted = self._recovery.counted_by(number)
             self._forking_since = self._forking_since or time.monotonic()
             try:
-                spawned = await self._fork_server.spawn(self._config(number), self._entries)
+                spawned = await self._spawner.spawn(self._config(number), self._entries)
             except SpawnFailed as error:
                 self._forking_since = None
                 await self._spawn_failed(number, error)
@@ -304,7 +305,7 @@ class Fleet:
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""
         if what is Restart.STOP_SERVICE and self._births.succeeded:
             # The handlers could be imported before, so something that they need is away, such as a database.
-            self._fork_server.end()  # it may remember the failed import; the next one tries again
+            self._spawner.end()  # it may remember the failed import; the next one tries again
             what, trace = Restart.WITHIN_BUDGET, failure or trace
         if what is Restart.STOP_SERVICE:
             self.on_fatal(HandlersFailed(", ".join(self._settings.handlers), failure or death.why))
@@ -340,7 +341,7 @@ class Fleet:
         while self._spawning or self.living():
             self._left.clear()
             if not self.living():
-                self._fork_server.end()  # any worker that it still forks is not needed
+                self._spawner.end()  # any worker that it still forks is not needed
             if deadline() < sent:
                 sent = deadline()
                 for worker in self.living():
@@ -369,7 +370,7 @@ class Fleet:
 
     def close(self) -> None:
         """End the fork server: no more workers are needed."""
-        self._fork_server.end()
+        self._spawner.end()
 
     def recycle(self) -> None:
         """Replace one worker that is past a limit. The next one follows only when this one is gone."""

@@ -19,10 +19,11 @@ from typing import Final
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.fork_server import reap_strangers
 from supervisor.parent.workers.leases import Leases
 from supervisor.parent.workers.side_process import SideProcess
 from supervisor.runtime.log import dropped_lines
+from supervisor.runtime.platform import marks
+from supervisor.runtime.platform.processes import reap_strangers
 from supervisor.settings import Settings
 
 _EVERY_S: Final = 0.5
@@ -74,8 +75,9 @@ class Housekeeping:
             self._on_idle()
         self._fleet.recycle()
         self._fleet.keep_limits(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
-        others = (self._fleet.fork_server_pid, *(process.pid for process in self._side_processes))
+        others = (self._fleet.spawner_pid, *(process.pid for process in self._side_processes))
         reap_strangers({worker.pid for worker in self._fleet.living()} | {pid for pid in others if pid})
+        marks.way().forget_ended()
         missing = dropped_lines() - self._dropped
         if missing:
             self._dropped += missing

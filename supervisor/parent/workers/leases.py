@@ -30,6 +30,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.machine import Suspensions
 from supervisor.settings import Settings
 
 _FENCE_AT: Final = 0.7
@@ -82,7 +83,8 @@ class Leases:
         self.renewed_at = time.monotonic()
         """When the last successful renewal was sent, in monotonic seconds."""
         self._fenced = False
-        self._suspended_s = _suspended_s()
+        self._suspensions = Suspensions()
+        self._suspended_s = self._suspensions.total_s()
         self._turned_at = time.monotonic() + self._suspended_s
         self._resumed_at = 0.0
 
@@ -112,7 +114,7 @@ class Leases:
 
         While a machine is suspended, leases expire, but the monotonic clock of all deadlines here stands still.
         """
-        now, suspended_s = time.monotonic(), _suspended_s()
+        now, suspended_s = time.monotonic(), self._suspensions.total_s()
         if now + suspended_s - self._turned_at > _LATE * self._settings.lease_s:
             self._resumed_at = now
         self._turned_at = now + suspended_s
@@ -191,8 +193,3 @@ class Leases:
         for holder in self._holders():
             if holder.busy:
                 holder.stop_now("fence")
-
-
-def _suspended_s() -> float:
-    """Return for how long this machine has been suspended since it was started."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()

@@ -7,7 +7,7 @@ count. So no worker is past the limit at its start, but all workers may grow to 
 import os
 from typing import Final
 
-from supervisor.parent.workers import cgroup
+from supervisor.runtime.platform import cgroup
 from supervisor.settings import Settings
 
 _MIB: Final = 2**20

@@ -11,23 +11,24 @@ Programs that a worker's handlers have started count as part of the worker and e
 Always true: only one worker is ended at a time, and only if that frees what is missing. The less memory is left, the
 more often it is checked. With plenty left, this is every quarter of a second.
 
-Elsewhere: the files (cgroup.py); which job is charged (crash_policy.py); replacing workers in time (recycling.py).
+Elsewhere: the files (runtime/platform/cgroup.py); which job is charged (crash_policy.py); replacing workers in time
+(recycling.py).
 """
 
 import asyncio
 import os
 import signal
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from supervisor.parent.workers.cgroup import Memory, memory
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.cgroup import Memory, memory
+from supervisor.runtime.platform.processes import children_by_parent, resident_bytes
 
 _MIB: Final = 2**20
 _SHARE: Final = 1 / 16
@@ -36,7 +37,6 @@ _FASTEST: Final = 2 * 2**30
 """Bytes per second. Hardly any process fills memory faster."""
 _LOOK_S: Final = (0.004, 0.25)
 _NO_LIMIT_S: Final = 5.0
-_PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 
 log = get_logger("memory")
 
@@ -76,20 +76,20 @@ class MemoryWatch:
 
     def _relieve(self) -> None:
         """End the worker that has grown most, unless processes that are ending may free enough memory."""
-        started = _started_by()
+        started = children_by_parent()
         living = {pid for children in started.values() for pid in children}
         workers = list(self._workers())
         programs = [pid for pid in self._killed_programs if pid in living]
-        ending = sum(map(_resident, programs))
+        ending = sum(map(resident_bytes, programs))
         grown: list[tuple[int, WorkerProcess, list[int]]] = []
         for worker in workers:
             beneath = _beneath(worker.pid, started)
-            size = sum(_resident(pid) for pid in (worker.pid, *beneath))
+            size = sum(resident_bytes(pid) for pid in (worker.pid, *beneath))
             if worker.state is ProcessState.KILLED:
                 ending += size
             elif worker.birth_rss:
                 grown.append((size - worker.birth_rss, worker, beneath))
-        if not all(_resident(pid) for pid in (*programs, *(worker.pid for worker in workers))):
+        if not all(resident_bytes(pid) for pid in (*programs, *(worker.pid for worker in workers))):
             return  # a process is giving its memory back: the group still counts that, but its size is no longer shown
         found = memory(self._places)  # again, because reading all processes has taken a while
         if found is None or (missing := -_room(found) - ending) <= 0:
@@ -132,26 +132,6 @@ def _room(found: Memory) -> float:
     return found.limit - min(max(least, found.limit * _SHARE), most, found.limit / 4) - found.used
 
 
-def _started_by() -> dict[int, list[int]]:
-    """Return the living children of each process that is visible here."""
-    found = defaultdict(list)
-    for place in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError, IndexError):  # it has ended meanwhile
-            words = (place / "stat").read_bytes().rpartition(b")")[2].split()
-            state, parent, threads = words[0], int(words[1]), int(words[17])
-            if state != b"Z" or threads > 1:
-                found[parent].append(int(place.name))
-    return found
-
-
 def _beneath(pid: int, started: dict[int, list[int]]) -> list[int]:
     """Return all descendants of a process."""
     return [one for child in started.get(pid, ()) for one in (child, *_beneath(child, started))]
-
-
-def _resident(pid: int) -> int:
-    """Return the resident memory in bytes, with shared pages; 0 for a process that has ended."""
-    try:
-        return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * _PAGE
-    except (OSError, IndexError):
-        return 0

@@ -128,7 +128,7 @@ class StuckWorkers:
                     for_s,
                     DIE_S,
                     "it was killed, but its process still exists",
-                    "see its state in /proc: in state D it waits for a disk or a network file system",
+                    "see its state with ps: in state D or U it waits for a disk or a network file system",
                 )
             case _:
                 pass

@@ -1,7 +1,7 @@
 """One worker process, as the parent sees it.
 
 Its state changes by the table in worker_states.py. Its messages arrive over its channel. Its scoreboard shows what it
-does, and its pidfd when it ends.
+does, and its handle when it ends.
 """
 
 import signal
@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from supervisor.metrics import OTHER
-from supervisor.parent.workers.fork_server import Spawned
+from supervisor.parent.workers.spawning import Spawned
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.channel import Channel

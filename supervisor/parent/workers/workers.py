@@ -24,11 +24,13 @@ from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.side_process import SideProcess, side_processes
 from supervisor.parent.workers.slots import WorkerSlots
+from supervisor.parent.workers.spare import Spare
 from supervisor.parent.workers.suspects import SuspectTurns
 from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.platform import has_proc
 from supervisor.wire.messages import Wake
 from supervisor.worker import tracing
 from supervisor.worker.main import WorkerConfig
@@ -46,7 +48,7 @@ class Workers:
         self.fleet = Fleet(
             settings=settings,
             config=self._config,
-            fork_server=ForkServer(
+            spawner=(ForkServer if has_proc() else Spare)(
                 settings.handlers, str(common.metrics_dir), () if settings.traces == "off" else tracing.LIBRARIES
             ),
             link=common.lease_link,

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.this_process import hold_directory
 from supervisor.worker.leftovers import forks
 from supervisor.worker.leftovers.programs import running
 
@@ -50,6 +51,13 @@ def run_ended(run: Run) -> None:
                 log.error("directory.not_restored", **run.log_fields(), reason=repr(error))
 
 
+def _current() -> str:
+    try:
+        return os.getcwd()
+    except OSError as error:  # it was removed meanwhile
+        return f"unknown ({error.strerror})"
+
+
 def _noting(change: Callable[..., None]) -> Any:
     @functools.wraps(change)
     def noting(*arguments: Any, **options: Any) -> None:
@@ -59,7 +67,7 @@ def _noting(change: Callable[..., None]) -> Any:
             return change(*arguments, **options)
         with _turn:
             if _home is None:
-                _home = os.open(".", os.O_PATH)
+                _home = hold_directory()
             first = run not in moved_by
             moved_by.add(run)
             change(*arguments, **options)
@@ -68,7 +76,7 @@ def _noting(change: Callable[..., None]) -> Any:
                 log.warning,
                 "job.changed_directory",
                 **run.log_fields(),
-                directory=os.readlink("/proc/self/cwd"),
+                directory=_current(),
                 reason="all jobs of a worker have one working directory, so this moves the others too",
                 did="changes it back when this job has ended",
                 remedy="use absolute paths, and start programs with cwd=",

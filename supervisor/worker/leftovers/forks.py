@@ -24,6 +24,7 @@ from typing import Final, NoReturn
 
 from supervisor.db.connections.server_choice import open_sockets
 from supervisor.runtime import log
+from supervisor.runtime.platform import this_process
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import forget_connections
 
@@ -37,7 +38,7 @@ _forking: Final = threading.local()
 
 def descriptors() -> set[int]:
     """The descriptors that are open, without the standard streams."""
-    return {fd for fd, _ in _open(map(int, os.listdir("/proc/self/fd"))) if fd > 2}
+    return {fd for fd in this_process.descriptors() if fd > 2}
 
 
 def keep_from_forks(fds: Iterable[int]) -> None:

@@ -8,6 +8,9 @@ A program inherits its mark, so the worker takes the mark itself for the moment 
 What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
 pool does not survive their death.
 
+Where marks are not inherited (runtime/platform/marks.py), a program gets a session of its own and is noted after its
+start. What a library starts from C has no mark there.
+
 Always true: a call that waits for a program raises CancelledError if the program is ended for its run. So a handler
 that ignores exit codes does not go on with half of the work.
 
@@ -17,25 +20,26 @@ Elsewhere: programs that are meant to stay (model/outlive.py); the end of such a
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import multiprocessing.util
+import operator
 import os
-import resource
 import signal
 import subprocess
 import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.model.outlive import outlived
 from supervisor.runtime import log
+from supervisor.runtime.platform.marks import way
 from supervisor.wire import program_marks
-from supervisor.wire.program_marks import LIMIT
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
@@ -45,6 +49,7 @@ GRACE_S: Final = 1.0
 SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
 _LOOK_EVERY_S: Final = 0.05
+_NEW_SESSION, _PROCESS_GROUP, _PREEXEC_FN = 15, 16, 21  # among the arguments of subprocess._fork_exec
 _POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
 _HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
 
@@ -57,15 +62,25 @@ class _Marks:
     def __init__(self, marks: range) -> None:
         self.all = marks
         self.own = marks[0]
-        self.none, self._hard = resource.getrlimit(LIMIT)
+        self.way = way()
+        self.none = self.way.unmarked()
         self.in_fork = False
         self.turn = threading.RLock()
         """Held while this process has the mark of a program. No hook of a fork may wait for it."""
         self._noting = threading.Lock()
         self._runs = itertools.count()
 
-    def take(self, mark: int) -> None:
-        resource.setrlimit(LIMIT, (mark, self._hard))
+    def note(self, pid: int, mark: int) -> None:
+        """Give *mark* to a program that has started. A failure must not hide it from the code that waits for it."""
+        try:
+            self.way.note(pid, mark)
+        except OSError as error:
+            logger.warning(
+                "programs.not_followed",
+                reason=f"program {pid} cannot be noted: {error}",
+                did="leaves it running when its run or worker ends",
+                remedy="see that SUPERVISOR_RUN_DIR is writable, and that descriptors are left",
+            )
 
     def for_run(self) -> int:
         return self.all[1 + next(self._runs) % (len(self.all) - 1)]
@@ -128,9 +143,9 @@ def wrap_starts() -> None:
     """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
     popen: Any = subprocess.Popen
     # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
-    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"])
+    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"], _fork_exec_apart)
     popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
-    os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn), _marking(os.posix_spawnp)
+    os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn, _spawn_apart), _marking(os.posix_spawnp, _spawn_apart)
     os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
     multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
     os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
@@ -141,7 +156,7 @@ def follow(marks: range) -> None:
     global _marks
     found = _Marks(marks)
     try:
-        found.take(found.own)
+        found.way.take(found.own)
     except (OSError, ValueError) as error:
         logger.warning(
             "programs.not_followed",
@@ -157,6 +172,8 @@ def use_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Let *loop* wait for the programs of stopped runs."""
     global _loop
     _loop = loop
+    if not way().inherited:  # uvloop starts programs from C, and on macOS without the hooks of a fork
+        vars(loop).update({name: _noting(getattr(loop, name)) for name in ("subprocess_exec", "subprocess_shell")})
 
 
 def end_all(grace_s: float) -> None:
@@ -192,20 +209,55 @@ def _for_all_jobs() -> bool:
     return any(module.endswith(_POOLS + _HELPERS) for module in inner)
 
 
-def _marking(start: Callable[..., Any]) -> Any:
+def _marking(start: Callable[..., int], apart: Callable[..., int] = operator.call) -> Any:
+    """Wrap *start*, which returns a pid. *apart* calls it so that the program leads a session, if that is possible."""
+
     @functools.wraps(start)
     def marking(*arguments: Any, **options: Any) -> Any:
         if _marks is None:
             return start(*arguments, **options)
         mark = _marks.for_program()
+        if not _marks.way.inherited and mark != _marks.none:
+            pid = apart(start, *arguments, **options)
+            _marks.note(pid, mark)
+            return pid
         with _marks.turn:
-            _marks.take(mark)
+            _marks.way.take(mark)
             try:
                 return start(*arguments, **options)
             finally:
-                _marks.take(_marks.own)
+                _marks.way.take(_marks.own)
 
     return marking
+
+
+def _fork_exec_apart(start: Callable[..., int], /, *arguments: Any) -> int:
+    # A `preexec_fn` may begin a session or a group itself, which a leader cannot.
+    if arguments[_PROCESS_GROUP] == -1 and arguments[_PREEXEC_FN] is None:
+        arguments = (*arguments[:_NEW_SESSION], True, *arguments[_NEW_SESSION + 1 :])
+    return start(*arguments)
+
+
+def _spawn_apart(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
+    if "setpgroup" not in options:
+        with contextlib.suppress(NotImplementedError):  # this C library cannot
+            return start(*arguments, **{**options, "setsid": True})
+    return start(*arguments, **options)
+
+
+def _noting(start: Callable[..., Awaitable[tuple[asyncio.SubprocessTransport, Any]]]) -> Any:
+    """Wrap a method with which an event loop starts a program."""
+
+    async def noting(*arguments: Any, **options: Any) -> Any:
+        if _marks is None or (mark := _marks.for_program()) == _marks.none:
+            return await start(*arguments, **options)
+        if options.get("preexec_fn") is None:
+            options["start_new_session"] = True
+        transport, protocol = await start(*arguments, **options)
+        _marks.note(transport.get_pid(), mark)
+        return transport, protocol
+
+    return noting
 
 
 def _waiting(wait: Callable[..., Any]) -> Any:
@@ -238,4 +290,5 @@ def _before_fork() -> None:
 def _in_fork() -> None:
     if _marks is not None:
         _marks.own, _marks.in_fork, _marks.turn = _forking.mark, True, threading.RLock()
-        _marks.take(_marks.own)
+        _marks.way.take(_marks.own)
+        _marks.note(os.getpid(), _marks.own)

@@ -1,10 +1,11 @@
-"""Watches a process that is not a child of this one, and sends signals that reach no other process.
+"""Watches a process, and sends signals that reach no other process.
 
-Linux 5.3 and later has a descriptor for this (`pidfd_open`). It is missing with an older kernel, with some seccomp
-profiles of containers, and in a Python that was built for older systems. Then `/proc` is read ten times a second while
-the end of the process is awaited.
+Linux 5.3 and later has a descriptor for this (`pidfd_open`). It is missing on other systems, with an older kernel, with
+some seccomp profiles of containers, and in a Python that was built for older systems. Then the handle looks ten times a
+second while the end of the process is awaited.
 
-Always true: a signal goes only to the intended process. Its start time tells it from a later process with the same pid.
+Always true: a signal goes only to the intended process. A child keeps its pid until it is reaped. Of any other process,
+the start time tells it from a later one with the same pid.
 """
 
 import asyncio
@@ -14,21 +15,29 @@ import signal
 from collections.abc import Callable
 from typing import Final
 
+from supervisor.runtime.platform.processes import started
+
 _LOOK_EVERY_S: Final = 0.1
 
 
 class ProcessHandle:
-    """The process *pid*. It must exist when this is made, or be a child that has not been waited for."""
+    """The process *pid*. It must exist when this is made, or be a child that has not been waited for.
 
-    def __init__(self, pid: int) -> None:
+    Args:
+        child_lives: For a child of this process: whether it lives. Nothing else may reap it.
+    """
+
+    def __init__(self, pid: int, child_lives: Callable[[], bool] | None = None) -> None:
         self._pid = pid
+        self.of_child = child_lives is not None
+        self._lives = child_lives or self._is_the_same
         self._pidfd: int | None = None
         self._timer: asyncio.Handle | None = None
         self._started: str | None = None
         try:
             self._pidfd = os.pidfd_open(pid)
         except (AttributeError, OSError):  # ENOSYS or EPERM, depending on the seccomp profile
-            self._started = _start_time(pid)
+            self._started = None if child_lives else started(pid)
 
     def watch(self, on_gone: Callable[[], None]) -> None:
         """Call *on_gone* once, in the running loop, when the process has ended."""
@@ -60,7 +69,8 @@ class ProcessHandle:
                 os.kill(self._pid, number)
 
     def close(self) -> None:
-        """Close the descriptor."""
+        """Close the descriptor. No signal is sent after this."""
+        self._lives = lambda: False
         if self._timer is not None:
             self._timer.cancel()
         if self._pidfd is not None:
@@ -68,15 +78,5 @@ class ProcessHandle:
                 os.close(self._pidfd)
             self._pidfd = None
 
-    def _lives(self) -> bool:
-        return self._started is not None and _start_time(self._pid) == self._started
-
-
-def _start_time(pid: int) -> str | None:
-    """Return when a process started, in the kernel's ticks. None if it has ended, even if it was not waited for yet."""
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            fields = file.read().rpartition(")")[2].split()
-    except OSError:
-        return None
-    return None if fields[0] in "ZX" else fields[19]
+    def _is_the_same(self) -> bool:
+        return self._started is not None and started(self._pid) in (self._started, "")

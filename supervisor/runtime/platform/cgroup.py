@@ -1,19 +1,22 @@
-"""Reads how much memory this service's control group may use, and how much it uses.
+"""Reads how much memory and processor time this service's control group may use, and how much memory it uses.
 
     version 2   memory.max, memory.current, memory.stat, memory.events      one tree for everything
     version 1   memory.limit_in_bytes, memory.usage_in_bytes, ...           a tree for memory, beneath `memory/`
 
-Always true: a file that cannot be read is skipped, and the caller gets an answer without it.
+Always true: a file that cannot be read is skipped, and the caller gets an answer without it. So a system without
+control groups has no limits.
 
-Elsewhere: how much memory there is in total (limit_warnings.py); kills by the kernel (exit_reasons.py); how these are
-avoided (memory_pressure.py); the quota of processor time (settings/values.py).
+Elsewhere: how kills by the kernel are avoided (parent/workers/memory_pressure.py).
 """
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-_ROOT: Final = Path("/sys/fs/cgroup")
+from supervisor.runtime.platform.machine import processors
+
+ROOT: Final = Path("/sys/fs/cgroup")
 _OWN: Final = Path("/proc/self/cgroup")
 _NO_LIMIT: Final = 2**60
 """Version 1 writes a number near 2^63 if there is no limit."""
@@ -23,7 +26,7 @@ _RECLAIMABLE: Final = {
 }
 
 
-def directories(root: Path = _ROOT, own: Path = _OWN) -> tuple[Path, ...]:
+def directories(root: Path = ROOT, own: Path = _OWN) -> tuple[Path, ...]:
     """Return where files about memory may be: this process's group, then the root. In a container both are often
     one."""
     try:
@@ -63,3 +66,45 @@ def memory(places: Sequence[Path] | None = None) -> Memory | None:
                 continue
             return Memory(most, used - sum(int(numbers.get(name, 0)) for name in _RECLAIMABLE[version]))
     return None
+
+
+def memory_limit_mb(root: Path) -> int | None:
+    """The memory limit of this container in MiB, or None."""
+    for name in ("memory.max", "memory/memory.limit_in_bytes"):
+        try:
+            text = (root / name).read_text().strip()
+        except OSError:
+            continue
+        if text.isdigit() and int(text) < _NO_LIMIT:
+            return int(text) // 2**20
+    return None
+
+
+def oom_kills() -> int:
+    """Return how many out-of-memory kills this process's control group has had; 0 if that cannot be read."""
+    for place in directories():
+        for name in ("memory.events", "memory.oom_control"):  # of version 2, of version 1
+            try:
+                lines = (place / name).read_text().splitlines()
+                return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
+            except (OSError, ValueError):  # no such file here; the root may have one
+                continue
+    return 0
+
+
+def usable_cpus(root: Path = ROOT) -> int:
+    """How many processors this process may use, by its affinity mask and its container's quota, rounded up.
+
+    Args:
+        root: The directory of the control groups.
+    """
+    count = processors()
+    # cgroup version 2 has the quota in one file, version 1 in two.
+    for names in (("cpu.max",), ("cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us")):
+        try:
+            quota, period = " ".join((root / name).read_text() for name in names).split()
+            if int(quota) > 0:  # version 1 writes -1 if there is no quota
+                return max(1, min(count, math.ceil(int(quota) / int(period))))
+        except (OSError, ValueError):  # the other cgroup version, or no quota ("max")
+            continue
+    return count

@@ -1,0 +1,93 @@
+"""Starts workers without a fork, as new interpreters. One more waits as a spare, to replace a worker quickly.
+
+    start --> the spare imports the service's code --> waits --config--> imports the handlers --> is a worker
+
+This is the way of every system but Linux. On macOS a fork can crash once a system framework is loaded, and libpq and
+`urllib` load some. And without /proc, nothing shows what the import of the handlers has left open.
+
+Always true: workers are children of the parent, so their exit codes are known. A spare has no connection, runs none of
+the user's code, and ends when the parent does.
+
+Elsewhere: the spare's own side (worker/from_spare.py); the way of Linux (fork_server.py).
+"""
+
+import contextlib
+import multiprocessing
+import signal
+from multiprocessing import resource_tracker
+from multiprocessing.connection import Connection
+from typing import NamedTuple
+
+from supervisor.parent.workers.spawning import SPAWN_TIMEOUT_S, Spawned, Spawner, start
+from supervisor.worker.from_spare import wait_and_run
+from supervisor.worker.main import WorkerConfig
+from supervisor.worker.preload_names import HELD_SIGNALS
+
+
+class _Waiting(NamedTuple):
+    """A spare, and the pipe on which it waits for its config."""
+
+    spawned: Spawned
+    pipe: Connection
+
+
+class Spare(Spawner):
+    """Starts workers from a spare process. All of them have scoreboards of one size."""
+
+    _WHO = "the spare process"
+    _waiting: _Waiting | None = None
+    _ended: _Waiting | None = None
+
+    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        spare = self._waiting
+        if spare is not None and spare.spawned.wait(SPAWN_TIMEOUT_S if spare is self._ended else 0):
+            self._waiting = None
+            _close(spare)
+        spare = self._waiting = self._waiting or _start(entries)
+        try:
+            spare.pipe.send(config)
+        except BaseException:
+            self.end()
+            raise
+        self._waiting = None
+        spare.pipe.close()
+        with contextlib.suppress(OSError):  # the next spawn tries again, and reports the error
+            self._waiting = _start(entries)
+        return spare.spawned
+
+    @property
+    def pid(self) -> int | None:
+        """The spare's pid, or None if there is no spare."""
+        spare = self._waiting
+        return None if spare is None else spare.spawned.pid
+
+    def end(self) -> None:
+        """End the spare, if there is one."""
+        spare = self._ended = self._waiting
+        if spare is not None:
+            spare.spawned.signal(signal.SIGKILL)
+
+
+def _start(entries: int) -> _Waiting:
+    context = multiprocessing.get_context("spawn")
+    resource_tracker.ensure_running()  # its start unblocks signals
+    theirs, ours = context.Pipe(duplex=False)
+    # The new interpreter inherits this. Otherwise a signal to the whole group would kill it during its imports.
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
+    try:
+        spawned = start(
+            lambda *ends: context.Process(target=wait_and_run, args=(theirs, *ends), name="worker"), entries, child=True
+        )
+    except BaseException:
+        ours.close()
+        raise
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        theirs.close()
+    return _Waiting(spawned, ours)
+
+
+def _close(spare: _Waiting) -> None:
+    spare.pipe.close()
+    spare.spawned.sock.close()
+    spare.spawned.close()

@@ -1,0 +1,237 @@
+"""What both ways to start a worker share: by a fork server (fork_server.py), and from a spare process (spare.py).
+
+Always true: a start happens in a thread with a time limit. So a process that is stopped or swapped out cannot stop the
+parent's loop.
+
+Elsewhere: signals to a process that may be gone, and how its end is noticed (runtime/platform/process_handle.py).
+"""
+
+import abc
+import asyncio
+import contextlib
+import json
+import multiprocessing
+import multiprocessing.process
+import os
+import signal
+import socket
+import sys
+import types
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.process import BaseProcess
+from typing import Any, ClassVar, Final
+
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform import this_process
+from supervisor.runtime.platform.packets import open_pair
+from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.wire import program_marks
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.main import WorkerConfig
+from supervisor.worker.preload_names import (
+    LIBRARIES_VARIABLE,
+    METRICS_VARIABLE,
+    MODULES_VARIABLE,
+    PATH_VARIABLE,
+)
+
+SPAWN_TIMEOUT_S: Final = 10.0
+FIRST_TIMEOUT_S: Final = 120.0
+_CODE_PATIENCE_S: Final = 0.5
+
+log = get_logger("spawn")
+
+
+class SpawnFailed(Exception):
+    """No worker could be started. The text says why."""
+
+
+class Spawned:
+    """A started worker: its pid, the parent's ends of its socket and scoreboard, and a watch for its end."""
+
+    def __init__(self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard) -> None:
+        self.pid: int = process.pid
+        self.sock = sock
+        self.board = board
+        self._process = process
+        self._handle = handle
+        self._watched = False
+        self._patience: asyncio.TimerHandle | None = None
+
+    def watch(self, on_exit: Callable[[int | None], None]) -> None:
+        """Call *on_exit* once when the process is gone, with its exit code. Negative means a signal, None means
+        unknown."""
+        loop = asyncio.get_running_loop()
+        sentinel: int = self._process.sentinel
+        self._watched = True
+
+        def gone() -> None:
+            # The fork server reaps the process and writes its exit code. Wait for the code, but not for ever.
+            self._patience = loop.call_later(_CODE_PATIENCE_S, finished)
+            loop.add_reader(sentinel, finished)
+
+        def finished() -> None:
+            loop.remove_reader(sentinel)
+            if self._watched:
+                self._watched = False
+                if self._patience is not None:
+                    self._patience.cancel()
+                on_exit(self._exit_code())
+
+        self._handle.watch(finished if self._handle.of_child else gone)
+
+    def _exit_code(self) -> int | None:
+        code: int | None = self._process.exitcode  # never blocks: the sentinel has the code or is at its end
+        if code is not None and code != 255:
+            return code
+        # At end of file this is 255: the fork server is dead, and this process must reap the orphans.
+        with contextlib.suppress(ChildProcessError):
+            pid, status = os.waitpid(self.pid, os.WNOHANG)
+            if pid == self.pid:
+                return os.waitstatus_to_exitcode(status)
+        return code
+
+    def wait(self, timeout_s: float) -> bool:
+        """Whether the process ends within *timeout_s*. Not for a process that is watched."""
+        self._process.join(timeout_s)
+        return self._process.exitcode is not None
+
+    def signal(self, number: int) -> None:
+        """Send a signal. Does nothing if the process is gone."""
+        self._handle.signal(number)
+
+    def close(self) -> None:
+        """Close the descriptors. Call this once the process is gone."""
+        self.board.close()
+        self._handle.close()
+        with contextlib.suppress(ValueError):
+            self._process.close()
+
+
+class Spawner(abc.ABC):
+    """Starts workers. One per parent.
+
+    Args:
+        libraries: Modules that workers need besides the handlers. Those that exist are imported beforehand.
+    """
+
+    _WHO: ClassVar[str]
+    """The process from which workers come, in messages."""
+
+    def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
+        # worker/preload.py reads these variables. They are set now because there are no threads yet: setting a variable
+        # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
+        os.environ.update(
+            {
+                LIBRARIES_VARIABLE: json.dumps(libraries),
+                METRICS_VARIABLE: metrics_dir,
+                MODULES_VARIABLE: json.dumps(handlers),
+                PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
+                # A new interpreter must find the same modules as this one.
+                "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
+            }
+        )
+        self._turn = asyncio.Lock()
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
+        self._proven: int | None = None  # the pid of a fork server that has forked a worker
+        this_process.allow_usual_open_files()
+        program_marks.share_through(metrics_dir)
+
+    async def spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        """Start a worker.
+
+        Raises:
+            SpawnFailed: there was none within SPAWN_TIMEOUT_S, or FIRST_TIMEOUT_S for the first of a fork server.
+        """
+        async with self._turn:  # each spawn has a time limit of its own
+            # Before its first fork, a fork server may still be importing handlers, which may take long.
+            patience = SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._proven else FIRST_TIMEOUT_S
+            forked = asyncio.get_running_loop().run_in_executor(self._thread, self._spawn, config, entries)
+            try:
+                async with asyncio.timeout(patience):
+                    spawned = await asyncio.shield(forked)
+            except TimeoutError as error:
+                # The thread waits for that process. End it; the next spawn starts a new one.
+                forked.add_done_callback(_discard)
+                self.kill()
+                raise SpawnFailed(f"{self._WHO} did not answer within {patience:g} s") from error
+            except asyncio.CancelledError:
+                forked.add_done_callback(_discard)
+                raise
+            except Exception as error:
+                raise SpawnFailed(f"{self._WHO} failed: {error!r}") from error
+            self._proven = self.pid
+            return spawned
+
+    def kill(self) -> None:
+        """End the process from which workers come, because it does not answer."""
+        log.error("fork_server.killed", pid=self.pid, reason="it did not answer")
+        self.end()
+
+    @abc.abstractmethod
+    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        """Start a worker. This is called in the thread."""
+
+    @property
+    @abc.abstractmethod
+    def pid(self) -> int | None:
+        """The pid of the process from which the next worker comes, or None if there is none."""
+
+    @abc.abstractmethod
+    def end(self) -> None:
+        """End that process. The workers live on, and the next spawn starts another one."""
+
+
+def start(make: Callable[[socket.socket, Scoreboard], BaseProcess], entries: int, *, child: bool = False) -> Spawned:
+    """Start the process that *make* returns for a socket and a scoreboard.
+
+    Args:
+        child: Whether it is a child of this process, and not of a fork server.
+    """
+    board = Scoreboard.create(entries)
+    ours, theirs = open_pair()
+    try:
+        with _no_main_module():
+            process = make(theirs, board)
+            process.start()
+        # `Spawned` watches for the end of the process. If it stayed registered, multiprocessing would take its exit
+        # code at the next start, in this thread.
+        multiprocessing.process._children.discard(process)  # type: ignore[attr-defined]
+        pid = process.pid
+        assert pid is not None
+        handle = ProcessHandle(pid, process.is_alive if child else None)
+    except BaseException:
+        ours.close()
+        board.close()
+        raise
+    finally:
+        theirs.close()
+    board.close_fd()
+    return Spawned(process, handle, ours, board)
+
+
+def _discard(forked: asyncio.Future[Spawned]) -> None:
+    """End a worker that was forked too late, when its spawn had already been given up."""
+    if not forked.cancelled() and forked.exception() is None:
+        spawned = forked.result()
+        spawned.signal(signal.SIGKILL)
+        spawned.sock.close()
+        spawned.close()
+
+
+@contextlib.contextmanager
+def _no_main_module() -> Iterator[None]:
+    """Hide this process's main module while multiprocessing prepares the start of a worker.
+
+    Otherwise multiprocessing would import it again in every worker, to make its functions known there. It is the
+    command line with all its imports. The worker needs none of it, since its target is in a normal module.
+    """
+    main = sys.modules["__main__"]
+    blank = types.ModuleType("__main__")
+    blank.__spec__ = None
+    sys.modules["__main__"] = blank
+    try:
+        yield
+    finally:
+        sys.modules["__main__"] = main

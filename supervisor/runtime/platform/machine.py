@@ -1,0 +1,60 @@
+"""Facts about the machine: its processors, its boot, its file systems, and for how long it has slept."""
+
+import os
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+_LEAST_JUMP_S: Final = 0.1
+
+
+def processors() -> int:
+    """Return on how many processors this process may run."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def boot_id() -> str:
+    """Return a text that changes with each start of the machine; "" if it is unknown."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    except OSError:
+        return ""
+
+
+def file_system(place: Path) -> str:
+    """The type of the file system of *place*, as the kernel names it; "" if it is unknown."""
+    real_path = os.path.realpath(place)
+    best, found = -1, ""
+    try:
+        lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
+    except OSError:
+        return ""
+    for line in lines:
+        mount, _, kind = line.partition(" - ")
+        point = mount.split()[4].encode("utf-8", "surrogateescape").decode("unicode_escape")
+        inside = point == "/" or real_path == point or real_path.startswith(f"{point}/")
+        if inside and len(point) >= best:  # if two are mounted on one directory, the later one covers the other
+            best, found = len(point), kind.split()[0]
+    return found
+
+
+class Suspensions:
+    """Measures the time in which the machine was suspended. The monotonic clock stands still then, also on macOS.
+
+    Linux has a clock that goes on. Elsewhere each jump forward of the wall clock counts, also if someone has set it.
+    """
+
+    def __init__(self) -> None:
+        self._boot_clock: int | None = getattr(time, "CLOCK_BOOTTIME", None) if sys.platform == "linux" else None
+        self._ahead_s = time.time() - time.monotonic()
+        self._jumped_s = 0.0
+
+    def total_s(self) -> float:
+        """Return a number of seconds that grows by the length of each suspension."""
+        if self._boot_clock is not None:
+            return time.clock_gettime(self._boot_clock) - time.monotonic()
+        before_s, self._ahead_s = self._ahead_s, time.time() - time.monotonic()
+        if self._ahead_s - before_s > _LEAST_JUMP_S:
+            self._jumped_s += self._ahead_s - before_s
+        return self._jumped_s

@@ -1,0 +1,124 @@
+"""Facts about other processes, and the adoption of orphans.
+
+Always true: a process that has ended counts as gone, also while it waits to be reaped.
+"""
+
+import contextlib
+import ctypes
+import os
+import subprocess
+from collections import defaultdict
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from supervisor.runtime.platform import has_proc, this_process
+
+_SET_CHILD_SUBREAPER: Final = 36
+_PS_TIMEOUT_S: Final = 2.0
+
+
+class ProcessStatus(NamedTuple):
+    """What /proc says of a process. *started* is in the kernel's ticks since the boot."""
+
+    name: str
+    ended: bool
+    parent: int
+    started: str
+
+
+def status(pid: int) -> ProcessStatus | None:
+    """Return the status of *pid*. None if there is no such process, or no /proc."""
+    try:
+        head, _, rest = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")
+        words = rest.split()
+        ended = words[0] in "ZX" and int(words[17]) <= 1  # the state is that of the first thread only
+        return ProcessStatus(head.partition("(")[2], ended, int(words[1]), words[19])
+    except (OSError, IndexError):
+        return None
+
+
+def started(pid: int) -> str | None:
+    """Return a text that tells *pid* from a later process with its number. None if it is gone, "" if unknown."""
+    if not has_proc():
+        return _ask_ps(pid, "lstart")
+    found = status(pid)
+    if found is None:
+        return "" if os.path.exists(f"/proc/{pid}") else None  # perhaps no descriptor is left
+    return None if found.ended else found.started
+
+
+def command_line(pid: int) -> str | None:
+    """Return the words that *pid* was started with. None if it is gone or has ended, "" if they are unknown."""
+    if not has_proc():
+        return _ask_ps(pid, "args")
+    try:
+        return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ")).strip() or None
+    except OSError:
+        return None
+
+
+def _ask_ps(pid: int, column: str) -> str | None:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return None
+    except PermissionError:
+        pass  # it belongs to another user
+    try:
+        said = subprocess.run(
+            ["ps", "-ww", "-o", "stat=", "-o", f"{column}=", "-p", str(pid)],
+            # All who ask get the same time. Paths keep their letters.
+            env={"PATH": os.defpath, "TZ": "UTC", "LC_CTYPE": "en_US.UTF-8"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=_PS_TIMEOUT_S,
+            check=True,
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    state, _, value = os.fsdecode(said.stdout).strip().partition(" ")
+    return None if state.startswith("Z") else value.strip()
+
+
+def everyone() -> list[int]:
+    """Return the pids of all visible processes. It is empty without /proc, or if no descriptor is left."""
+    try:
+        return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+    except OSError:
+        return []
+
+
+def children_by_parent() -> dict[int, list[int]]:
+    """Return the living children of each process of `everyone`."""
+    children = defaultdict(list)
+    for pid in everyone():
+        if (found := status(pid)) and not found.ended:
+            children[found.parent].append(pid)
+    return children
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the resident memory, with shared pages. It is 0 for a process that has ended, and without /proc."""
+    try:
+        return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except (OSError, IndexError):
+        return 0
+
+
+def wait_until_ended(child: int) -> None:
+    """Wait for the end of a child, and leave its exit status to its owner. Needs Linux."""
+    os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+
+
+def adopt_orphans() -> None:
+    """Become the parent of descendants whose parents die. Without /proc they go to init, which can find them."""
+    if has_proc():
+        ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def reap_strangers(known: set[int]) -> None:
+    """Reap adopted processes that have ended. The owners of the pids in *known* need the exit status themselves."""
+    for pid in this_process.children_of_thread(os.getpid()):
+        if pid not in known and (found := status(pid)) and found.ended:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(pid, os.WNOHANG)

@@ -1,0 +1,90 @@
+"""Lets the kernel refuse connections (seccomp) and changes of files (Landlock) to this process. Only Linux can.
+
+Neither can be undone. Both hold for threads and processes that are started later.
+
+Elsewhere: who asks for it, and what is done without it (rehearsal/).
+"""
+
+import ctypes
+import errno
+import os
+import platform
+import struct
+import sys
+from pathlib import Path
+from typing import Final
+
+#: For each architecture: its number in the filter, and the numbers of the system calls socket and connect.
+_CALLS: Final = {"x86_64": (0xC000003E, 41, 42), "aarch64": (0xC00000B7, 198, 203)}
+_IO_URING_SETUP: Final = 425  # it can open connections too
+_FAMILIES: Final = (2, 10)  # IPv4, IPv6
+_FOREIGN_CALLS: Final = 0x40000000  # calls of the x32 mode have numbers from here on
+
+_LOAD, _IS, _FROM, _RETURN = 0x20, 0x15, 0x35, 0x06
+_ALLOWED: Final = 0x7FFF0000
+_REFUSED: Final = 0x00050000 | errno.ENETUNREACH
+_SET_SECCOMP, _FILTER, _NO_NEW_PRIVILEGES = 22, 2, 38
+
+_SEMAPHORES: Final = "/dev/shm"  # noqa: S108 - the C library keeps the locks of multiprocessing there
+
+_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # the same on every architecture
+_WRITE: Final = 1 << 1
+#: By the version of Landlock: writing, and removing and making entries; then moving them; then truncating.
+_RIGHTS: Final = (_WRITE | 0x1FF0, 1 << 13, 1 << 14)
+
+
+class _Program(ctypes.Structure):
+    _fields_ = (("length", ctypes.c_ushort), ("rules", ctypes.c_char_p))
+
+
+def refuse_connections() -> str | None:
+    """Let every attempt to open a connection fail. Returns None, or why that is not possible here."""
+    if platform.machine() not in _CALLS or sys.platform != "linux":
+        return f"it needs Linux on {' or '.join(_CALLS)}"
+    rules = _rules(*_CALLS[platform.machine()])
+    program = _Program(len(rules) // 8, rules)
+    libc = ctypes.CDLL(None, use_errno=True)
+    for words in ((_NO_NEW_PRIVILEGES, 1, 0, 0, 0), (_SET_SECCOMP, _FILTER, ctypes.byref(program), 0, 0)):
+        if libc.prctl(*(ctypes.c_ulong(word) if isinstance(word, int) else word for word in words)):
+            return f"the kernel said {os.strerror(ctypes.get_errno())!r} to a seccomp filter"
+    return None
+
+
+def _rules(machine: int, socket: int, connect: int) -> bytes:
+    """The filter: a list of (operation, jump if true, jump if false, value)."""
+    refuse_after = [(_IS, connect), (_IS, _IO_URING_SETUP), (_FROM, _FOREIGN_CALLS)]
+    rules = [(_LOAD, 0, 0, 4), (_IS, 1, 0, machine), (_RETURN, 0, 0, _REFUSED), (_LOAD, 0, 0, 0)]
+    # The rules that follow these: test for `socket`, load its family, two comparisons, allow, refuse.
+    rules += [(what, len(refuse_after) - n + 4, 0, value) for n, (what, value) in enumerate(refuse_after)]
+    rules += [(_IS, 0, 3, socket), (_LOAD, 0, 0, 16), (_IS, 2, 0, _FAMILIES[0]), (_IS, 1, 0, _FAMILIES[1])]
+    rules += [(_RETURN, 0, 0, _ALLOWED), (_RETURN, 0, 0, _REFUSED)]
+    return b"".join(struct.pack("HBBI", *rule) for rule in rules)
+
+
+def confine_writes(scratch: str) -> bool:
+    """Let every change of a file fail, except below *scratch*. Returns whether that is possible here."""
+    return sys.platform == "linux" and _restrict(scratch)
+
+
+def _restrict(scratch: str) -> bool:
+    libc = ctypes.CDLL(None)
+
+    def call(*words: int | bytes | None) -> int:
+        return int(libc.syscall(*(ctypes.c_long(word) if isinstance(word, int) else word for word in words)))
+
+    version = call(_CREATE_RULESET, None, 0, 1)
+    if version < 1:
+        return False
+    rights = sum(_RIGHTS[:version])
+    rules = call(_CREATE_RULESET, struct.pack("Q", rights), 8, 0)
+    if rules < 0:
+        return False
+    for path, allowed in ((scratch, rights), (_SEMAPHORES, rights), ("/dev", _WRITE)):
+        if Path(path).is_dir():
+            place = os.open(path, os.O_PATH)
+            call(_ADD_RULE, rules, 1, struct.pack("=Qi", allowed, place), 0)
+            os.close(place)
+    libc.prctl(*map(ctypes.c_ulong, (_NO_NEW_PRIVILEGES, 1, 0, 0, 0)))
+    restricted = call(_RESTRICT_SELF, rules, 0) == 0
+    os.close(rules)
+    return restricted

@@ -1,0 +1,124 @@
+"""Facts about this process: its memory, descriptors, threads and children."""
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from supervisor.runtime.platform import has_proc
+
+_USUAL_OPEN_FILES: Final = 1024  # also the most that `select` can watch
+_MOST_TRIED: Final = 4096
+_PATH_BYTES: Final = 1024
+
+
+def resident_bytes() -> int:
+    """Return the resident memory, with shared pages. Without /proc it is the most that the process has ever had.
+
+    Raises:
+        OSError: EMFILE, if no descriptor is left.
+    """
+    if has_proc():
+        with open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    import resource
+
+    os.close(os.open(os.devnull, os.O_RDONLY))
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def pid_namespace() -> int:
+    """Return the number of the pid namespace; 0 if there is none."""
+    try:
+        return os.stat("/proc/self/ns/pid").st_ino
+    except OSError:
+        return 0
+
+
+# ---- descriptors
+
+
+def allow_usual_open_files() -> None:
+    """Raise the limit of open files to that of Linux, as far as the hard limit allows. macOS begins with 256."""
+    import resource
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = _USUAL_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _USUAL_OPEN_FILES)
+    if 0 <= soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def descriptors() -> dict[int, os.stat_result]:
+    """Return the open descriptors with their status. Without /proc, only the first 4096 numbers are tried."""
+    found = {}
+    for fd in map(int, os.listdir("/proc/self/fd")) if has_proc() else range(_MOST_TRIED):
+        try:
+            found[fd] = os.fstat(fd)
+        except OSError:  # not open; that of the listing itself is closed by now
+            continue
+    return found
+
+
+def path_of(fd: int) -> str | None:
+    """Return what *fd* leads to; None if it is closed, or if the system does not tell."""
+    import fcntl
+
+    with contextlib.suppress(OSError):
+        if has_proc():
+            return os.readlink(f"/proc/self/fd/{fd}")
+        if (get_path := getattr(fcntl, "F_GETPATH", None)) is not None:
+            return os.fsdecode(fcntl.fcntl(fd, get_path, bytes(_PATH_BYTES)).partition(b"\0")[0])
+    return None
+
+
+def flags_of(fd: int) -> int:
+    """Return the flags with which *fd* was opened."""
+    import fcntl
+
+    return fcntl.fcntl(fd, fcntl.F_GETFL)
+
+
+def is_of_a_process(path: Path) -> bool:
+    """Whether a resolved path names a descriptor or a fact of a process, and no file. /dev/stderr leads to one."""
+    return path.is_relative_to("/proc") or path.is_relative_to("/dev/fd")
+
+
+def hold_directory() -> int:
+    """Return a descriptor of the working directory, for `os.fchdir`. Linux needs no right to read it."""
+    return os.open(".", getattr(os, "O_PATH", os.O_RDONLY))
+
+
+def mapped_files() -> frozenset[str]:
+    """Return the files that are mapped into memory. Needs /proc."""
+    with open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file:
+        return frozenset(line.rstrip("\n").split(maxsplit=5)[5] for line in file if "/" in line)
+
+
+# ---- threads and children: without /proc there seem to be none
+
+
+def threads() -> list[int]:
+    """Return the native ids of all threads, also of those that Python does not know."""
+    return [int(name) for name in os.listdir("/proc/self/task")] if has_proc() else []
+
+
+def thread_name(thread: int) -> str | None:
+    """Return the native name of a thread; None if it has ended."""
+    try:
+        return Path(f"/proc/self/task/{thread}/comm").read_text(encoding="utf-8", errors="replace").strip()
+    except OSError:
+        return None
+
+
+def children() -> list[int]:
+    """Return the pids of the children that have not been reaped."""
+    return [pid for thread in threads() for pid in children_of_thread(thread)]
+
+
+def children_of_thread(thread: int) -> list[int]:
+    """Return those of `children` that one thread has started. The main thread also has the adopted ones."""
+    try:
+        return [int(pid) for pid in Path(f"/proc/self/task/{thread}/children").read_bytes().split()]
+    except OSError:
+        return []

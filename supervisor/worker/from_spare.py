@@ -1,0 +1,27 @@
+"""What a spare process does until it becomes a worker.
+
+Elsewhere: why there are spares, and who starts them (parent/workers/spare.py).
+"""
+
+import importlib
+import multiprocessing
+import os
+import socket
+from multiprocessing.connection import Connection
+
+from supervisor.runtime import exit_codes
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.main import run_worker
+
+
+def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard) -> None:
+    """Prepare what a fork server would, wait for a config on *pipe*, and run that worker. It never returns."""
+    multiprocessing.set_start_method(None, force=True)  # handlers get Python's default
+    importlib.import_module("supervisor.worker.preload")
+    try:
+        with pipe:
+            config = pipe.recv()
+    except EOFError:  # the parent is gone
+        os._exit(exit_codes.OK)
+    multiprocessing.current_process().name = f"worker-{config.number}"
+    run_worker(config, sock, board)

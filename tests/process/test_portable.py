@@ -1,0 +1,124 @@
+"""The service on a system that has nothing of Linux (support/without_linux). `make portable` runs further tests so."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from supervisor.runtime import exit_codes
+from tests.support import proc
+from tests.support.database import Database
+from tests.support.jobs import enqueue, job
+from tests.support.service import Service
+from tests.support.waiting import wait_until
+from tests.support.without_linux import launcher
+
+Start = Callable[..., Service]
+
+TRIES: Final = """
+import ctypes, os, resource, socket, time
+libc = ctypes.CDLL(None)
+works = {
+    "proc": lambda: os.listdir("/proc"),
+    "cgroups": lambda: os.listdir("/sys/fs/cgroup"),
+    "pidfd": lambda: libc.syscall(434, os.getpid(), 0) >= 0,
+    "memfd": lambda: libc.memfd_create(b"", 0) >= 0,
+    "prctl": lambda: libc.prctl(36, 1, 0, 0, 0) == 0,
+    "packets": lambda: socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET),
+    "boot clock": lambda: time.CLOCK_BOOTTIME,
+    "limit of locks": lambda: resource.getrlimit(10),
+    "waitid": lambda: os.waitid,
+}
+for name, ask in works.items():
+    try:
+        if ask():
+            print(name)
+    except (AttributeError, OSError, ValueError):
+        pass
+"""
+
+HANDLERS: Final = """
+import json, os, resource, signal, subprocess
+from supervisor import handler
+
+IMPORTED_BY = os.getpid()
+
+@handler("look")
+def look(path: str) -> None:
+    facts = {
+        "own import": IMPORTED_BY == os.getpid(),
+        "parent": os.getppid(),
+        "blocked": sorted(signal.pthread_sigmask(signal.SIG_BLOCK, [])),
+        "open files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+    }
+    with open(path, "w") as file:
+        json.dump(facts, file)
+
+@handler("program")
+def program(path: str) -> None:
+    subprocess.run(["/bin/sh", "-c", f"sleep 300 & echo $! > {path}; wait"])
+"""
+
+
+def spare_of(one: Service) -> int:
+    def spares() -> list[int]:
+        started = {event["pid"] for event in one.events("worker.started")}
+        children = {child.pid for child in proc.children(one.parent_pid)} - started
+        return [pid for pid in children if "spawn_main" in proc.command_line(pid)]
+
+    [pid] = wait_until(spares, 30, "there is a spare")
+    return int(pid)
+
+
+def test_the_facilities_are_really_gone() -> None:
+    def found(*under: str) -> list[str]:
+        said = subprocess.run([*under, sys.executable, "-c", TRIES], capture_output=True, text=True, check=True)
+        return said.stdout.splitlines()
+
+    assert {"proc", "memfd", "prctl", "packets", "boot clock", "limit of locks", "waitid"} <= set(found())
+    assert found(*launcher()) == []
+
+
+def test_a_worker_is_no_fork_and_its_death_ends_its_programs(db: Database, service: Start, tmp_path: Path) -> None:
+    (tmp_path / "looking.py").write_text(HANDLERS)
+    one = service(handlers="looking", processes=1, under=launcher(), env={"PYTHONPATH": str(tmp_path)})
+    facts, pids = tmp_path / "facts", tmp_path / "pids"
+    enqueue(db, "look", {"path": str(facts)})
+    db.wait_for("select count(*)::int from supervisor.history", 1)
+    [crashing] = enqueue(db, "program", {"path": str(pids)}, max_crashes=1)
+    grandchild = int(wait_until(lambda: pids.exists() and pids.read_text(), 30, "the program runs"))
+    [worker], spare = one.worker_pids(), spare_of(one)
+
+    proc.kill(worker)
+
+    assert one.wait_event("worker.exited", pid=worker)["code"] == -9
+    wait_until(lambda: not ((found := proc.look(grandchild)) and found.alive), 10, "the program has ended")
+    proc.reap(grandchild)
+    db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[crashing])
+    assert "SIGKILL" in job(db, crashing)["last_error"]
+    assert one.wait_event("worker.ready", 30, count=2)["pid"] == spare
+    expected = {"own import": True, "parent": one.parent_pid, "blocked": [], "open files": 1024}
+    assert json.loads(facts.read_text()) == expected
+    assert one.stop() == exit_codes.OK
+
+
+def test_a_spare_that_was_killed_or_signalled_costs_no_worker(db: Database, service: Start) -> None:
+    one = service(processes=1, under=launcher())
+    spare = spare_of(one)
+    proc.kill(spare)
+    wait_until(lambda: not ((found := proc.look(spare)) and found.alive), 10, "the spare is dead")
+    proc.kill(one.worker_pids()[0])
+    one.wait_event("worker.started", 30, count=2)
+
+    os.killpg(one.parent_pid, signal.SIGHUP)  # the new worker and the new spare are still importing
+
+    enqueue(db, "t.effect")
+    db.wait_for("select count(*)::int from supervisor.history", 1, 30)
+    assert len(one.events("worker.exited")) == 1
+    spare_of(one)
+    one.kill()
+    wait_until(lambda: not one.processes(), 30, "worker and spare have followed their parent")
