@@ -14,7 +14,8 @@ JOBS ?= 6
 help: ## Show this list
 	@echo "make demo    run the whole life of 500 jobs on an embedded PostgreSQL (about a minute)"
 	@echo "make run     start the service; SUPERVISOR_DATABASE_URL names the database, else the embedded one"
-	@echo "make test    run the tests on real PostgreSQL servers (15 from the system; 16 and 18 are brought along)"
+	@echo "make test    run the tests on real PostgreSQL servers (16 and 18 are brought along); skip those that lack a program"
+	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
@@ -42,6 +43,10 @@ test:
 	@# In a new clone, compile the tests once, and not in each process. The run below reports any error.
 	@[ -d tests/unit/__pycache__ ] || .venv/bin/python -m pytest --collect-only > /dev/null || true
 	@.venv/bin/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder $(ARGS)
+
+.PHONY: test-tools
+test-tools:
+	@sh scripts/test-tools.sh
 
 check:
 	@sh scripts/venv.sh dev

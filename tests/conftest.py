@@ -31,6 +31,8 @@ from tests.support.servers import VERSIONS, Server, Servers, place
 from tests.support.service import Service
 from tests.support.sizes import FULL
 
+pytest_plugins = ["tests.support.skips"]
+
 SERVICES = pytest.StashKey[list[Service]]()
 
 
