@@ -35,7 +35,7 @@ cd "$place/clone"
 exec unshare --mount sh -ec '
     place=$0
     for hidden in /usr/local/bin /usr/local/sbin /usr/lib/postgresql /usr/lib/rabbitmq /usr/lib/erlang /usr/lib/jvm \
-        /usr/lib/chromium /usr/lib/systemd /usr/lib/*/faketime; do
+        /usr/lib/chromium /usr/lib/systemd /usr/lib/*/faketime /var/lib/pg-supervisor-engine; do
         if [ -d "$hidden" ]; then mount -t tmpfs -o mode=755 hidden "$hidden"; fi
     done
     mount --bind "$place/sbin" /usr/sbin

@@ -31,6 +31,7 @@ import time
 import traceback
 from pathlib import Path
 
+import pg_supervisor  # noqa: F401  (handlers need the public names, whatever supervisord has overwritten)
 import supervisor.worker.main  # noqa: F401  (the point of preloading)
 from supervisor import metrics
 from supervisor.db import statements

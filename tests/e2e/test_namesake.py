@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+from urllib.request import urlopen
 
 import pytest
 
@@ -132,6 +133,20 @@ def test_both_programs_run_and_both_names_work(tool: str, history: str, db: Data
         with user.supervising("supervisor run"):
             wait_for_lines(user.directory / "jobs.log", "ran under the first name", "ran under the second name")
     assert db.value("select count(*)::int from supervisor.jobs where status = 'done'") == 2
+
+
+def test_without_the_hook_the_first_name_gives_the_remedy_and_all_programs_run(db: Database, tmp_path: Path) -> None:
+    user, port = Machine(tmp_path, "ours theirs unhooked"), free_port()
+    refused = user.python("from supervisor import handler", code_of_exit=1)
+    assert "Write `from pg_supervisor import ...`" in refused.stderr
+    add_jobs(user, db, "pg_supervisor")
+    user.env["SUPERVISOR_DASHBOARD_PORT"] = str(port)
+    with user.supervising("python -m pg_supervisor run"):
+        wait_for_lines(
+            user.directory / "jobs.log", "under the first name", "under the second name", "dashboard.serving"
+        )
+        with urlopen(f"http://127.0.0.1:{port}/", timeout=60) as page:
+            assert b"Queues" in page.read()
 
 
 @pytest.mark.parametrize("history", ["theirs ours", "ours theirs", "theirs ours -ours"])

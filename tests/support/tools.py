@@ -1,7 +1,9 @@
 """Programs that some tests need and that are not brought along.
 
 In CI a missing one fails the test: nothing is skipped there. Elsewhere the test is skipped with what to
-install, which pytest lists at the end, so that a fresh clone can be tried without being root.
+install, so that a fresh clone can be tried without being root.
+
+Elsewhere: the last lines of a run (skips.py); the programs to install (scripts/test-tools.sh).
 """
 
 import os

@@ -50,7 +50,7 @@ class ForkServer(Spawner):
     def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
         super().__init__(handlers, metrics_dir, libraries)
         self._context = multiprocessing.get_context("forkserver")
-        self._context.set_forkserver_preload(["supervisor.worker.preload"])
+        self._context.set_forkserver_preload(["pg_supervisor.worker.preload"])
         self._metrics_dir = metrics_dir
         self._report = Path(metrics_dir, REPORT_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
