@@ -1,8 +1,8 @@
-"""One way to send a statement on a caller's connection: psycopg, asyncpg, SQLAlchemy, Django, sync and async.
+"""One way to send a statement on a caller's connection: psycopg, psycopg2, asyncpg, SQLAlchemy, Django.
 
     of(conn) --> Adapter.run(operation)   operation.py: what to send, and what to make of the answers
                        |
-                       '--> psycopg.py | asyncpg.py | sqlalchemy.py | django.py: how this library sends it
+                       '--> psycopg.py | psycopg2.py | asyncpg.py | sqlalchemy.py | django.py: how it is sent
 
 A connection is recognised by its type. A library that the program has not imported cannot have made the connection. So
 this package imports only psycopg. It loads each other adapter with the first connection of its library.
@@ -34,12 +34,13 @@ _LIBRARIES: Final = {
     "django.db.backends.base.base": "supervisor.adapters.django",
     "sqlalchemy.engine": "supervisor.adapters.sqlalchemy",
     "asyncpg.connection": "supervisor.adapters.asyncpg",
+    "psycopg2.extensions": "supervisor.adapters.psycopg2",
 }
 
 #: The accepted connections, for the text of errors.
 SUPPORTED: Final = (
-    "a psycopg Connection or AsyncConnection, an asyncpg Connection, a Django connection, or a SQLAlchemy "
-    "Connection, Session, AsyncConnection or AsyncSession"
+    "a psycopg Connection or AsyncConnection, an asyncpg Connection, a psycopg2 connection, a Django connection, or a "
+    "SQLAlchemy Connection, Session, AsyncConnection or AsyncSession"
 )
 
 

@@ -15,6 +15,15 @@ SyncConn: TypeAlias = "Connection[Any]"
 AsyncConn: TypeAlias = "AsyncConnection[Any]"
 
 
+class Psycopg2Connection(Protocol):
+    """A connection of psycopg2."""
+
+    @property
+    def get_dsn_parameters(self) -> Any: ...
+    @property
+    def set_session(self) -> Any: ...
+
+
 class DjangoConnection(Protocol):
     """`django.db.connection`, or one of `django.db.connections`."""
 
@@ -69,5 +78,5 @@ class AsyncpgConnection(Protocol):
     def copy_records_to_table(self) -> Any: ...
 
 
-UserConn: TypeAlias = "SyncConn | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
+UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
 AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"

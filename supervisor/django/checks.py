@@ -9,6 +9,7 @@
     supervisor.W003   a cron entry is in UTC by default, and the project has another TIME_ZONE
     supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
+    supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -20,6 +21,7 @@ import re
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from importlib import metadata
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
@@ -47,7 +49,7 @@ _LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE REA
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
     found = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
-    return [*found, *_check_level(_level_of_settings())]
+    return [*found, *_check_level(_level_of_settings()), *_check_driver()]
 
 
 def _check_database() -> list[CheckMessage]:
@@ -61,6 +63,23 @@ def _check_database() -> list[CheckMessage]:
             hint="Use django.db.backends.postgresql, or a database router that sends the app 'supervisor' to a "
             "PostgreSQL database.",
             id="supervisor.E001",
+        )
+    ]
+
+
+def _check_driver() -> list[CheckMessage]:
+    """Django prefers psycopg 3, so the installation of this package changes the driver of a psycopg2 project."""
+    installed = [name for name in ("psycopg2", "psycopg2-binary") if any(metadata.distributions(name=name))]
+    if not installed or not any(one.vendor == "postgresql" for one in connections.all()):
+        return []
+    return [
+        Warning(
+            f"{installed[0]} is installed, but Django uses psycopg 3, which pg-supervisor needs. Code written for "
+            "psycopg2 fails on Django's connections: `in %s` with a tuple, copy_expert, psycopg2.extras, psycopg2.sql. "
+            "An `except` for psycopg2's errors catches nothing there.",
+            hint=f"Change such code as docs/django.md says. Then uninstall {' and '.join(installed)}, or add this "
+            "check to SILENCED_SYSTEM_CHECKS if another library needs it.",
+            id="supervisor.W006",
         )
     ]
 

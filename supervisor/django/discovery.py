@@ -28,6 +28,7 @@ from django.apps import AppConfig, apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
+from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed
 from supervisor.model.finders import finders
 from supervisor.runtime.log import get_logger
@@ -73,7 +74,7 @@ def found_tasks() -> Iterator[Any]:
 
 def declare_tasks() -> None:
     """Make a handler of each task. Raises InvalidHandler."""
-    if find_spec("django.tasks") is not None or find_spec("django_tasks") is not None:
+    if why_no_tasks() is None:
         from supervisor.django.running import declare
 
         for task in found_tasks():

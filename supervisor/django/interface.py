@@ -5,13 +5,14 @@ Both have the same classes. Only the names of two exceptions differ.
 
 from __future__ import annotations
 
-from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from django.core.exceptions import ImproperlyConfigured
 
-IN_DJANGO: Final = find_spec("django.tasks") is not None
-"""Whether Django itself has tasks."""
+from supervisor.django.tasks_release import IN_DJANGO, why_no_tasks
+
+if _reason := why_no_tasks():
+    raise ImproperlyConfigured(_reason)
 
 if TYPE_CHECKING or IN_DJANGO:
     from django.tasks import TaskContext, TaskResult, TaskResultStatus, task, task_backends
@@ -21,11 +22,6 @@ if TYPE_CHECKING or IN_DJANGO:
     from django.tasks.signals import task_enqueued, task_finished, task_started
     from django.utils.json import normalize_json
 else:
-    if find_spec("django_tasks") is None:
-        raise ImproperlyConfigured(
-            "this release of Django has no tasks: install the package django-tasks, and add 'django_tasks' to "
-            "INSTALLED_APPS"
-        )
     from django_tasks import task_backends
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, task

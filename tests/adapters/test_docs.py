@@ -5,6 +5,7 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from supervisor import handler
 from supervisor.model.handler import _registry
 from tests.support.database import Database
 from tests.support.libraries import Async, address
+from tests.support.packages import psycopg2
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -67,17 +69,19 @@ def run_sync(text: str, **names: Any) -> None:
 
 def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    on_django, on_session, *_ = examples("adapters.md")
+    on_django, on_session, *_, on_psycopg2 = examples("adapters.md")
+    with closing(psycopg2().connect(shop.conninfo)) as conn:
+        run_sync(on_psycopg2, conn=conn)
     run_sync(on_django, Customer=Customer)
     run_sync(on_session, Customer=Mapping, engine=engine)
-    assert shop.rows("select id from customer order by id") == [(7,), (8,)]
-    assert shop.rows("select payload from supervisor.job order by id") == [({"user_id": 7},), ({"user_id": 8},)]
+    assert shop.rows("select id from customer order by id") == [(7,), (8,), (11,)]
+    assert shop.rows("select payload from supervisor.job order by id") == [({"user_id": n},) for n in (11, 7, 8)]
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 async def test_the_awaited_ones_too(driver: str, open_async: Async, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    _, _, on_async_session, on_asyncpg = examples("adapters.md")
+    _, _, on_async_session, on_asyncpg, _ = examples("adapters.md")
     at = address(shop)
     async with open_async.engine(driver) as engine:
         await execute(on_async_session, Customer=Mapping, async_engine=engine)

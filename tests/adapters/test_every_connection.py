@@ -17,6 +17,7 @@ from supervisor import (
     enqueue,
     enqueue_batch,
     enqueue_many,
+    forecast,
     inbox,
     publish,
     publish_many,
@@ -36,6 +37,7 @@ from supervisor.errors import (
 )  # fmt: skip
 from supervisor.model.new_event import NewEvent
 from supervisor.model.new_job import NewJob
+from supervisor.needs import close_need, needs, open_need
 from supervisor.queues import pause_queue, queue_settings, resume_queue, set_queue, unset_queue
 from supervisor.schedules import (
     add_schedule,
@@ -47,6 +49,7 @@ from supervisor.schedules import (
     set_schedule,
     unset_schedule,
 )  # fmt: skip
+from supervisor.testing import assert_enqueued
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.every_connection import AUTOCOMMIT, CONNECTIONS, Run, Script, Write, enter, leave
@@ -145,7 +148,18 @@ def adding(conn: Any, _: Write) -> Script:
     assert (yield enqueue_many(conn, [])) == []
 
 
+def providers(conn: Any, _: Write) -> Script:
+    assert (yield close_need(conn, "stripe", by="ann")) is True
+    assert [one.name for one in (yield needs(conn))] == ["stripe"]
+    assert (yield open_need(conn, "stripe")) is True
+    job = yield enqueue(conn, "k", {"text": "100% 'änn' \\"})
+    assert (yield forecast(conn, job)).start is None, "no service runs"
+    [found] = yield assert_enqueued(conn, "k", {"text": "100% 'änn' \\"})
+    assert found.id == job.id
+
+
 SCRIPTS = {
+    providers: ("select payload ->> 'text' from supervisor.job", ("100% 'änn' \\",)),
     queues: ("select paused_at is null, max_running, rate_limit from supervisor.queue", (True, 4, None)),
     entries: ("select count(*)::int from supervisor.job", (1,)),
     commands: ("select count(*)::int, count(distinct unique_key)::int from supervisor.job", (5, 5)),

@@ -27,8 +27,9 @@ def test_nothing_is_imported_that_was_not() -> None:
     done = subprocess.run([sys.executable, "-c", CODE], capture_output=True, text=True, timeout=60)
     assert done.stderr == ""
     assert done.stdout.splitlines() == [
-        "job refused: conn: must be a psycopg Connection or AsyncConnection, an asyncpg Connection, a Django "
-        "connection, or a SQLAlchemy Connection, Session, AsyncConnection or AsyncSession, not object",
+        "job refused: conn: must be a psycopg Connection or AsyncConnection, an asyncpg Connection, a psycopg2 "
+        "connection, a Django connection, or a SQLAlchemy Connection, Session, AsyncConnection or AsyncSession, "
+        "not object",
         "[]",
         "['base', 'operation', 'psycopg']",
         "job refused: conn: is a SQLAlchemy connection to sqlite: must be PostgreSQL",

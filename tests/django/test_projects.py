@@ -10,8 +10,10 @@ from typing import Final
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from supervisor import enqueue
 from supervisor.django.interface import IN_DJANGO
 from tests.support.database import Database
+from tests.support.packages import PSYCOPG2, beside
 
 ROOT: Final = Path(__file__).parents[2]
 TASKS: Final = "django.tasks" if IN_DJANGO else "django_tasks"
@@ -233,6 +235,28 @@ def test_a_check_names_an_isolation_level_at_which_job_atomic_refuses(project: P
     project.settings('DATABASES["default"]["OPTIONS"]["options"] = "-c default_transaction_read_only=off"')
     db.execute(f"alter role current_user in database {db.name} set default_transaction_isolation = serializable")
     assert "isolation level SERIALIZABLE" in project.manage("check", "--database=default")
+
+
+def test_a_check_tells_a_psycopg2_project_that_its_driver_has_changed(project: Project) -> None:
+    assert "W006" not in project.manage("check")
+    project.settings(f"os.sys.path.append({str(beside(PSYCOPG2))!r})")
+    assert "(supervisor.W006) psycopg2-binary is installed, but Django uses psycopg 3" in project.manage("check")
+
+
+@pytest.mark.skipif(IN_DJANGO, reason="Django has tasks of its own")
+@pytest.mark.parametrize("release", ["0.7.0", "0.11.0"])
+def test_an_old_django_tasks_is_named_and_handlers_run_beside_it(project: Project, db: Database, release: str) -> None:
+    old = f"os.sys.path.insert(0, {str(beside(f'django-tasks=={release}'))!r})\n"
+    project.settings(old)
+    with pytest.raises(AssertionError, match=f"need django-tasks 0.12 or newer, and {release} is installed"):
+        project.manage("check")
+
+    project.settings(old + "del TASKS")
+    project.write("shop/tasks.py", "from supervisor import handler\n@handler('plain')\ndef plain() -> None: ...")
+    enqueue(db.connect(), "plain")
+    assert "no issues" in project.manage("check")
+    project.run()
+    assert db.statuses() == {"done": 1}
 
 
 OF_THE_PACKAGE: Final = """

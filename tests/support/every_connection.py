@@ -9,7 +9,7 @@ CONNECTIONS["asyncpg"](shop, script)            in a transaction, which commits
 
 import asyncio
 from collections.abc import Callable, Generator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing
 from typing import Any, TypeAlias
 
 from django.db import connection, transaction
@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 from supervisor.adapters.operation import drive, drive_async
 from tests.support.database import Database
 from tests.support.libraries import DJANGO_NAMES, Async, address, url
+from tests.support.packages import psycopg2
 
 Write: TypeAlias = Callable[[str], Any]
 Script: TypeAlias = Generator[Any, Any, None]
@@ -60,6 +61,16 @@ def _psycopg_async(autocommit: bool) -> Run:
     return run
 
 
+def _psycopg2(autocommit: bool) -> Run:
+    def run(db: Database, script: Any) -> None:
+        with closing(psycopg2().connect(db.conninfo, cursor_factory=psycopg2().extras.RealDictCursor)) as conn:
+            conn.autocommit = autocommit
+            drive(script(conn, conn.cursor().execute), lambda value: value)
+            conn.commit()
+
+    return run
+
+
 def _django(atomic: bool) -> Run:
     def run(db: Database, script: Any) -> None:
         at = address(db)
@@ -82,9 +93,9 @@ def _django(atomic: bool) -> Run:
     return run
 
 
-def _sqlalchemy(make: str, **options: Any) -> Run:
+def _sqlalchemy(make: str, driver: str = "psycopg", **options: Any) -> Run:
     def run(db: Database, script: Any) -> None:
-        engine = create_engine(url(db, "psycopg"), **options)
+        engine = create_engine(url(db, driver), module=psycopg2() if driver == "psycopg2" else None, **options)
         try:
             with Session(engine) if make == "session" else engine.connect() as conn:
                 drive(script(conn, lambda statement: conn.execute(text(statement))), lambda value: value)
@@ -129,6 +140,7 @@ def _asyncpg(begun: bool) -> Run:
 AUTOCOMMIT: dict[str, Run] = {
     "psycopg, autocommit": _psycopg(True),
     "psycopg async, autocommit": _psycopg_async(True),
+    "psycopg2, autocommit": _psycopg2(True),
     "django, autocommit": _django(False),
     "sqlalchemy, autocommit": _sqlalchemy("connection", isolation_level="AUTOCOMMIT"),
     "sqlalchemy async on asyncpg, autocommit": _sqlalchemy_async("connection", "asyncpg", isolation_level="AUTOCOMMIT"),
@@ -138,8 +150,10 @@ AUTOCOMMIT: dict[str, Run] = {
 CONNECTIONS: dict[str, Run] = {
     "psycopg": _psycopg(False),
     "psycopg async": _psycopg_async(False),
+    "psycopg2": _psycopg2(False),
     "django": _django(True),
     "sqlalchemy": _sqlalchemy("connection"),
+    "sqlalchemy on psycopg2": _sqlalchemy("connection", "psycopg2"),
     "sqlalchemy session": _sqlalchemy("session"),
     "sqlalchemy async on psycopg": _sqlalchemy_async("connection", "psycopg"),
     "sqlalchemy async on asyncpg": _sqlalchemy_async("connection", "asyncpg"),

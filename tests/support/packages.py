@@ -1,5 +1,6 @@
 """This tree as users get it: as a wheel or a git repository, and installed where nothing else is."""
 
+import functools
 import importlib.util
 import os
 import shutil
@@ -11,6 +12,7 @@ import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from tests.support import once
@@ -20,6 +22,7 @@ from tests.support.tools import require
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
 CONSTRAINTS: Final = str(ROOT / "constraints.txt")
+PSYCOPG2: Final = "psycopg2-binary==2.9.11"
 
 
 def run(*words: object, cwd: Path = ROOT) -> str:
@@ -31,6 +34,25 @@ def run(*words: object, cwd: Path = ROOT) -> str:
 def wheel() -> Path:
     [built] = once.made("wheel", lambda place: run(TOOLS / "uv", "build", "--wheel", "--out-dir", place)).glob("*.whl")
     return built
+
+
+def beside(requirement: str) -> Path:
+    """A directory for the import path, with a package that the environment of the tests must not have."""
+    words = (TOOLS / "uv", "pip", "install", "--python", sys.executable, "--no-deps", requirement, "--target")
+    return once.made(requirement, lambda place: run(*words, place))
+
+
+@functools.cache
+def psycopg2() -> ModuleType:
+    """The package psycopg2. It is not installed, because every Django project of the tests would be warned of it."""
+    place = str(beside(PSYCOPG2))
+    sys.path.append(place)
+    try:
+        for part in ("extras", "pool"):
+            importlib.import_module(f"psycopg2.{part}")
+    finally:
+        sys.path.remove(place)
+    return sys.modules["psycopg2"]
 
 
 def repository(place: Path) -> Path:

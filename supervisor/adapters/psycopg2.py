@@ -1,0 +1,133 @@
+"""The adapter for psycopg2: a connection, of any subclass, also one from a pool.
+
+The connection may be in a transaction or in autocommit, and have any cursor factory. The adapter's own cursors return
+tuples.
+
+`autocommit` does not tell whether the next statement begins a transaction: in `with conn:` it always does. So the
+adapter never reads or sets it, and asks the session instead.
+"""
+
+from __future__ import annotations
+
+import selectors
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from psycopg2 import ProgrammingError, extensions  # type: ignore[import-untyped, unused-ignore]
+
+from supervisor.adapters.base import IN_TRANSACTION, SyncAdapter
+from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten
+from supervisor.adapters.transaction_state import in_transaction
+from supervisor.errors import InvalidJob
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import DriverInstruction, Rows
+
+
+def adapt(conn: Any) -> Psycopg2Adapter | None:
+    """The adapter for *conn*. None if it is not a connection of psycopg2."""
+    if isinstance(conn, extensions.cursor):
+        raise InvalidJob("conn", "is a cursor of psycopg2: pass cursor.connection")
+    if not isinstance(conn, extensions.connection):
+        return None
+    if conn.closed:
+        raise InvalidJob("conn", "is a psycopg2 connection that is closed")
+    if conn.async_:
+        raise InvalidJob(
+            "conn", "is an asynchronous psycopg2 connection: use a blocking one, or one of psycopg or asyncpg"
+        )
+    return Psycopg2Adapter(conn)
+
+
+class Psycopg2Adapter(SyncAdapter):
+    """A connection of psycopg2."""
+
+    def __init__(self, conn: Any) -> None:
+        self._conn = conn
+        self._channel: str | None = None
+        self._callers_notifies: Any = None
+
+    @property
+    def driver(self) -> Any:
+        return self._conn
+
+    @property
+    def in_transaction(self) -> bool:
+        if not in_transaction(self._conn):
+            self._send("select")
+        return in_transaction(self._conn)
+
+    @property
+    def listener(self) -> Psycopg2Adapter:
+        return self
+
+    @property
+    def deaf(self) -> str | None:
+        return IN_TRANSACTION if in_transaction(self._conn) else None
+
+    def fetch(self, statement: Statement) -> Rows:
+        if self._channel is None:
+            return self._send(statement.text, statement.args)
+        # The caller had no transaction when the listening began, so this one holds only the statement.
+        try:
+            rows = self._send(f"set transaction isolation level read committed; {statement.text}", statement.args)
+        except BaseException:
+            if not self._conn.closed:
+                self._conn.rollback()
+            raise
+        self._conn.commit()
+        return rows
+
+    def _send(self, text: str, args: tuple[Any, ...] = ()) -> Rows:
+        conn = self._conn
+        # A subclass may insist on its own kind of rows. A tracer's proxy only claims to be of the driver's class.
+        if issubclass(type(conn), extensions.connection):
+            cursor = extensions.cursor(conn)
+        else:
+            cursor = conn.cursor(cursor_factory=extensions.cursor)
+        with cursor:
+            cursor.execute(text, args or None)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    @contextmanager
+    def block(self) -> Iterator[None]:
+        with self.by_hand():
+            yield
+            if not in_transaction(self._conn):
+                raise ProgrammingError(
+                    "the transaction was ended inside the block, so its writes did not stay together: move commit(), "
+                    "rollback() and `with conn:` out of the block"
+                )
+
+    def _take_driver(self, instruction: DriverInstruction) -> None:
+        conn = self._conn
+        match instruction:
+            case Listen(channel):
+                self._channel = channel
+                self._callers_notifies, conn.notifies = conn.notifies, []
+                self.fetch(Statement(f'listen "{channel}"'))
+            case AwaitNotification(seconds):
+                conn.poll()
+                if not self._heard():
+                    with selectors.DefaultSelector() as selector:
+                        selector.register(conn.fileno(), selectors.EVENT_READ)
+                        selector.select(seconds)
+                    conn.poll()
+                    self._heard()
+            case Unlisten(channel):
+                try:
+                    self.fetch(Statement(f'unlisten "{channel}"'))
+                finally:
+                    self._heard()
+                    self._channel, conn.notifies = None, self._callers_notifies
+            case _:
+                super()._take_driver(instruction)
+
+    def _heard(self) -> bool:
+        """Whether a notification has come on our channel. Those of other channels are handed to the caller."""
+        arrived, self._conn.notifies = self._conn.notifies, []
+        for notice in arrived:
+            if notice.channel != self._channel:
+                self._callers_notifies.append(notice)
+        return any(notice.channel == self._channel for notice in arrived)
