@@ -12,11 +12,11 @@ PgBouncer in transaction mode, the next statement may run in another session, wh
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, ProgrammingError, pq
+from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter, check_statement
@@ -56,6 +56,27 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
     finally:
         del other.pgconn  # else the driver warns that it was not closed
         session.notice_handler, session.notify_handler = handlers
+
+
+def async_transaction(conn: AsyncConnection[Any]) -> AbstractAsyncContextManager[Any]:
+    """`conn.transaction()`, but with every release of psycopg a cancellation at its start leaves nothing open."""
+    return _Transaction(conn) if conn.pgconn.pipeline_status == _NO_PIPELINE else conn.transaction()
+
+
+class _Transaction(AsyncTransaction):
+    """Older releases leave the block open if its start is cancelled. They then refuse each commit and rollback."""
+
+    async def __aenter__(self) -> Self:
+        before = self._open_blocks()
+        try:
+            return await super().__aenter__()
+        except BaseException as error:
+            if self._open_blocks() > before:
+                await self.__aexit__(type(error), error, error.__traceback__)
+            raise
+
+    def _open_blocks(self) -> int:
+        return getattr(self.connection, "_num_transactions", 0)
 
 
 class PsycopgAdapter(SyncAdapter):
@@ -196,7 +217,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
     async def block(self) -> AsyncIterator[None]:
         if _begins_by_itself(self._conn):
             await AsyncCursor(self._conn).execute("select", prepare=False)
-        async with self._conn.transaction():
+        async with async_transaction(self._conn):
             yield
 
 

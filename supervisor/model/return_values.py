@@ -26,6 +26,7 @@ from pydantic_core import PydanticSerializationError
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import written_in
+from supervisor.model.large_floats import taking_large_floats
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
@@ -58,6 +59,7 @@ class Returned:
                 self._adapter = TypeAdapter[Any](annotation)
         except Exception as error:
             raise Unstorable(f"its return type has no JSON form: {_first(error)}") from error
+        self._read = taking_large_floats(self._adapter.validate_json)
         self._as_it_is = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 
     def as_it_is(self, value: object) -> str | None:
@@ -93,7 +95,7 @@ class Returned:
     def decode(self, text: str) -> Any:
         """Return the value that was stored as *text*. Raises Unstorable if it no longer fits the annotation."""
         try:
-            return self._adapter.validate_json(text, by_alias=True, by_name=True)
+            return self._read(text, by_alias=True, by_name=True)
         except ValidationError as error:
             first = error.errors(include_url=False, include_input=False, include_context=False)[0]
             path = "".join(f".{part}" for part in first["loc"])

@@ -31,6 +31,7 @@ from supervisor.model.annotations import inspected, written_in
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
 from supervisor.model.json_round_trip import change
+from supervisor.model.large_floats import taking_large_floats
 from supervisor.model.payload import JsonText, encode, encode_flat
 from supervisor.model.payload_bulk import columns
 from supervisor.runtime import encryption
@@ -215,7 +216,7 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
     return Signature(
         kind=kind,
         model=model,
-        read_json=model.__pydantic_validator__.validate_json,
+        read_json=taking_large_floats(model.__pydantic_validator__.validate_json),
         fields=fields,
         positional=tuple(positional),
         job_parameter=job_parameter,

@@ -58,7 +58,7 @@ class Keyring:
         given = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
         for number, key in enumerate(given, 1):
             try:
-                made = Fernet(key)
+                made = Fernet(key.rstrip("=") + "=")  # older releases of cryptography need the padding
             except ValueError:
                 raise ValueError(
                     f"key {number} of {len(given)} is not 32 bytes in URL-safe base64: make one with "
@@ -88,6 +88,8 @@ class Keyring:
 
         if key_id not in self._keys:
             raise CannotDecrypt(key_id, self.ids)
+        if "=" in token.rstrip("="):  # older releases of cryptography ignore what follows the padding
+            raise CannotDecrypt(key_id, self.ids, damaged=True)
         try:
             data = self._keys[key_id].decrypt(token)
         except InvalidToken:

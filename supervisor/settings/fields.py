@@ -17,6 +17,7 @@ from pydantic import BeforeValidator, Field, SecretStr, ValidationInfo, field_va
 from pydantic_settings import (
     BaseSettings,
     EnvSettingsSource,
+    InitSettingsSource,
     NoDecode,
     PydanticBaseSettingsSource,
     SettingsConfigDict,
@@ -82,6 +83,10 @@ class Fields(BaseSettings):
         """The sources of settings: arguments first, then environment variables, with clean values."""
         assert isinstance(env_settings, EnvSettingsSource)
         env_settings.env_vars = variables_meant(env_settings.env_vars)
+        assert isinstance(init_settings, InitSettingsSource)
+        # Before release 2.12 of pydantic-settings, an argument overrides a variable only if both have one name.
+        if "schema_" in init_settings.init_kwargs:
+            init_settings.init_kwargs[f"{PREFIX}SCHEMA"] = init_settings.init_kwargs.pop("schema_")
         return init_settings, env_settings
 
     @field_validator("*", mode="before")

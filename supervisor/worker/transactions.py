@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
+from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.queries.worker import Cost, End, finish, finish_sync, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.job import Lend
@@ -95,7 +96,7 @@ class HandlerTransaction:
             self._conn = await self._stack.enter_async_context(self._transactions.pools.connection())
             self._run.use_connection(self._conn)
             self._stack.callback(self._run.use_connection, None)
-            await self._stack.enter_async_context(self._conn.transaction())
+            await self._stack.enter_async_context(async_transaction(self._conn))
         except BaseException:
             await self._stack.aclose()
             raise

@@ -1,11 +1,15 @@
 """The service's own connections prepare statements once, and never wait for an abandoned answer."""
 
 import asyncio
+import select
 import time
+from typing import Any
 
 import psycopg
 import pytest
 
+from supervisor.adapters.psycopg import async_transaction
+from supervisor.db.connections.server_choice import AsyncServerConnection
 from supervisor.db.connections.service_connection import Prepared, ServiceConnection, prepared
 from supervisor.db.queries import worker as worker_sql
 from tests.support.database import Database
@@ -81,6 +85,45 @@ async def test_who_is_told_to_stop_waiting_waits_no_longer(db: Database) -> None
         with pytest.raises(asyncio.CancelledError):
             await asyncio.wait_for(waiting, 1.0)
         assert conn.closed
+
+
+@pytest.mark.parametrize("kind", [ServiceConnection, AsyncServerConnection])
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_cancellation_that_comes_with_the_answer_is_not_lost(db: Database, kind: Any, turns: int) -> None:
+    async def use() -> None:
+        await conn.execute("select")
+        await asyncio.Event().wait()
+
+    async with await kind.connect(db.conninfo, autocommit=True) as conn:
+        using = asyncio.create_task(use())
+        await asyncio.sleep(0)
+        select.select([conn.fileno()], [], [], 10)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        using.cancel()
+        await asyncio.wait([using], timeout=10)
+        assert using.cancelled()
+        assert conn.closed or (await (await conn.execute("select 7")).fetchall()) == [(7,)]
+
+
+async def test_a_wait_for_notifications_ends_at_its_timeout(db: Database) -> None:
+    async with await connect(db) as conn, asyncio.timeout(10):
+        assert [notice async for notice in conn.notifies(timeout=0.01)] == []
+
+
+async def test_a_block_that_is_cancelled_at_its_start_leaves_nothing_open(db: Database) -> None:
+    async def use() -> None:
+        async with async_transaction(conn):
+            await asyncio.Event().wait()
+
+    async with await db.aconnect(autocommit=False) as conn:
+        using = asyncio.create_task(use())
+        await asyncio.sleep(0)
+        using.cancel()
+        await asyncio.wait([using], timeout=10)
+        assert using.cancelled()
+        assert conn.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+        await conn.commit()
 
 
 def test_parameters_are_numbered_by_their_first_place() -> None:

@@ -21,6 +21,7 @@ from typing_extensions import TypedDict  # pydantic asks for this one before Pyt
 
 from supervisor import handler
 from supervisor.errors import InvalidJob
+from supervisor.model.return_values import Returned, Unstorable
 
 handler_module = importlib.import_module("supervisor.model.handler")
 T = TypeVar("T")
@@ -148,6 +149,19 @@ def sent_and_received(annotation: Any, value: Any) -> Any:
     taking = handler("take")(take)
     stored = json.dumps(json.loads(taking.encode(value)))  # the database returns the same value as another text
     return taking.bind(stored)["value"]
+
+
+def test_a_large_float_arrives_beside_an_equal_whole_number() -> None:
+    annotation = tuple[int, Any, dict[str, list[float | str]], float]
+    value = (10**18, 10**18, {"float": ["a", 1e18]}, -1e300)
+    assert repr(sent_and_received(annotation, value)) == repr(value)
+
+    def measure() -> float: ...
+
+    form = Returned(measure)
+    assert repr(form.decode(form.encode(1.7e18, field="result", max_bytes=100))) == "1.7e+18"
+    with pytest.raises(Unstorable, match="does not fit"):
+        form.decode('"many"')
 
 
 @pytest.mark.parametrize("name", list(TYPES))

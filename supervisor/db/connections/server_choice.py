@@ -23,9 +23,11 @@ from typing import Any, Final, NamedTuple, Self
 
 import psycopg
 from psycopg import AsyncConnection, Connection, pq
+from psycopg.abc import PQGen
 from psycopg.conninfo import conninfo_attempts, conninfo_attempts_async, conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
+from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable
 from supervisor.runtime import secrets
 
 _PUT_OFF_S: Final = 60.0
@@ -109,6 +111,12 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
                 _failed_at.pop(_place(attempt), None)
                 return conn
         raise _summary(errors)
+
+    if DRIVER_LOSES_CANCELLATIONS:
+
+        async def wait(self, gen: PQGen[Any], *limits: Any, **named: Any) -> Any:
+            """Wait as the driver does, but lose no cancellation."""
+            return await super().wait(cancellable(gen), *limits, **named)
 
 
 def open_sockets() -> list[int]:

@@ -29,6 +29,7 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute
 from psycopg.rows import AsyncRowFactory, tuple_row
 
+from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable
 from supervisor.db.connections.server_choice import AsyncServerConnection
 from supervisor.db.statements import statement
 
@@ -84,9 +85,16 @@ class ServiceConnection(AsyncServerConnection):
         self._transformer = Transformer(self)
 
     async def wait(self, gen: PQGen[T], interval: float = _WAKES_S, timeout: float | None = None) -> T:
-        """Wait as the driver does. But if this is cancelled, close the connection and do not cancel the statement."""
+        """Wait as the driver does. But if this is cancelled, close the connection and do not cancel the statement.
+
+        The driver limits a wait for notifications by *timeout*. Before release 3.3.6 it does so by *interval*.
+        """
+        if DRIVER_LOSES_CANCELLATIONS:
+            gen = cancellable(gen)
         try:
-            return await waiting.wait_async(gen, self.pgconn.socket, interval=_WAKES_S, timeout=timeout)
+            if timeout is None:
+                return await waiting.wait_async(gen, self.pgconn.socket, interval)
+            return await waiting.wait_async(gen, self.pgconn.socket, interval, timeout)
         except (asyncio.CancelledError, KeyboardInterrupt):
             hang_up(self)
             self.pgconn.finish()
