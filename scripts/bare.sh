@@ -27,8 +27,9 @@ if [ ! -d "$place/clone" ]; then
     git clone --quiet --no-hardlinks --no-checkout . "$place/clone"
     git -C "$place/clone" reset --quiet
 fi
-git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from - |
-    tar --extract --directory "$place/clone"
+if [ -f "$place/files" ]; then (cd "$place/clone" && xargs -0 rm -f < "$place/files"); fi  # some may be gone here
+git ls-files -z --cached --others --exclude-standard > "$place/files"
+tar --create --null --ignore-failed-read --files-from "$place/files" | tar --extract --directory "$place/clone"
 chown -R nobody: "$place/clone" "$place/home"
 
 cd "$place/clone"

@@ -10,7 +10,7 @@ import sys
 
 from requirements import PROJECT, of_extras
 
-BOUND = re.compile(r"([\w.-]+)(?:\[[\w,]+\])?>=([\w.]+)")
+BOUND = re.compile(r"([\w.-]+)(?:\[[\w,]+\])?>=([\w.]+)(?:;.*)?")
 
 
 def lowest(requirement: str) -> str:

@@ -477,6 +477,18 @@ class SettingsInvalid(SupervisorError):
         return "settings refused: " + "; ".join(self.problems)
 
 
+class PlatformUnsupported(SupervisorError):
+    """`what` does not run on Windows. `remedy` says what to do instead."""
+
+    def __init__(self, what: str, remedy: str) -> None:
+        super().__init__(what, remedy)
+        self.what = what
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        return f"{self.what} does not run on Windows: {self.remedy}"
+
+
 class HandlersFailed(SupervisorError):
     """A module of handlers could not be imported.
 

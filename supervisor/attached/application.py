@@ -52,21 +52,25 @@ class ApplicationService:
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        from supervisor.attached.keeper import Keeper
-        from supervisor.attached.service_process import ServiceSpec
         from supervisor.db.configured_database import database
         from supervisor.db.queries.operator import refusals
         from supervisor.db.schema.migrate import migrate
+        from supervisor.runtime.platform.windows import refuse_on_windows
         from supervisor.settings import Settings
 
         settings = Settings.load_with(_DEFAULTS, **self._given)
         settings = settings.model_copy(update={"until_idle_s": None})  # it ends with the application
+        if settings.application_service:
+            refuse_on_windows("the service", "use WSL or a container, or set SUPERVISOR_APPLICATION_SERVICE=false")
         with ExitStack() as stack:
             self.database_url = stack.enter_context(database(settings))
             if self._migrate:
                 with refusals(settings.schema_):
                     migrate(self.database_url, settings.schema_)
             if settings.application_service:
+                from supervisor.attached.keeper import Keeper
+                from supervisor.attached.service_process import ServiceSpec
+
                 keeper = Keeper(ServiceSpec(settings, self.database_url, os.getcwd()), self._start_timeout_s)
                 stack.callback(keeper.stop)
                 keeper.start()

@@ -19,11 +19,10 @@ def dashboard(
     schema: Schema = None,
 ) -> None:
     """Serve the dashboard until SIGTERM or SIGINT. This command runs no jobs; `supervisor run` does."""
-    import uvloop
-
     from supervisor.cli.common import load
     from supervisor.dashboard import require_packages
     from supervisor.db.configured_database import database
+    from supervisor.runtime.platform.loops import run_fast
 
     require_packages()
     from supervisor.dashboard.http_server import serve
@@ -36,7 +35,7 @@ def dashboard(
         schema=schema,
     )
     with database(settings) as url:
-        uvloop.run(serve(settings, url, on_serving=_print_address))
+        run_fast(serve(settings, url, on_serving=_print_address))
 
 
 def _print_address(address: str) -> None:

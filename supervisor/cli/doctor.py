@@ -82,15 +82,14 @@ def _load(database_url: str | None, schema: str | None) -> Settings:
 
 
 def _examine(settings: Settings, role: Purpose, long_s: float) -> Report:
-    import asyncio
-
     from supervisor.cli.kinds import kinds
     from supervisor.db.configured_database import database
     from supervisor.doctor import Finding, Level, Report, Thresholds
+    from supervisor.runtime.platform.loops import runner
 
     known, reason = kinds(settings.handlers) if role is Purpose.WORKER else (None, "")
-    with database(settings) as url:
-        report = asyncio.run(_ask(settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
+    with database(settings) as url, runner() as running:
+        report = running.run(_ask(settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
     if not reason:
         return report
     what = f"the handlers ({', '.join(settings.handlers)}) cannot be imported here: {reason}"

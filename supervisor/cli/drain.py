@@ -18,6 +18,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.cli.options import Json, RunDir
+from supervisor.runtime.platform.windows import refuse_on_windows
 
 _LOOK_EVERY_S = 0.05
 _MARGIN_S = 10.0
@@ -39,6 +40,7 @@ def drain(
     from supervisor.cli.common import load
     from supervisor.cli.error_report import CommandFailed
 
+    refuse_on_windows("the service", "run this command in the WSL or the container where it runs")
     settings = load(run_dir=run_dir)
     found = _choose(settings.run_dir, pid)
     pid, began = int(found["pid"]), time.monotonic()

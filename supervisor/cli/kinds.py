@@ -40,7 +40,7 @@ def _ask(modules: Sequence[str], patience_s: float) -> dict[str, Any]:
             env={**os.environ, "PYTHONPATH": path},
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            text=True,
+            encoding="utf-8",
             errors="replace",
             timeout=patience_s,
             check=False,

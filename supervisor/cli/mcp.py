@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Schema
+from supervisor.runtime.platform.windows import is_windows
 
 if TYPE_CHECKING:
     from mcp.server.lowlevel import Server
@@ -251,7 +252,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
     """End a command whose caller has gone away. What it has committed stays."""
     from anyio import move_on_after
 
-    process.send_signal(signal.SIGINT)
+    process.send_signal(signal.SIGTERM if is_windows() else signal.SIGINT)  # Windows cannot send it to one process
     with move_on_after(_TO_STOP_S, shield=True):
         await process.communicate()
     if process.returncode is None:

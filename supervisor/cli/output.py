@@ -90,7 +90,8 @@ def hanging(text: str, indent: int, width: int) -> str:
 def print_json(document: Mapping[str, Any]) -> None:
     """Print the whole result as one JSON document on one line."""
     try:
-        sys.stdout.write(json.dumps(document, ensure_ascii=False, default=_plain) + "\n")
+        escaped = (sys.stdout.encoding or "utf-8").lower() != "utf-8"  # as in a pipe on Windows; JSON is read as UTF-8
+        sys.stdout.write(json.dumps(document, ensure_ascii=escaped, default=_plain) + "\n")
         sys.stdout.flush()
     except BrokenPipeError:
         reader_gone()

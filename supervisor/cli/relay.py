@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Schema
+from supervisor.runtime.platform.windows import refuse_on_windows
 
 if TYPE_CHECKING:
     from supervisor.outbox.standalone import Role
@@ -57,6 +58,7 @@ def consume(
 
 
 def _serve(role: "Role", **flags: Any) -> None:
+    refuse_on_windows("a relay or a consumer")
     from supervisor.cli.common import leave, load
     from supervisor.cli.error_report import report, report_fault
     from supervisor.db.configured_database import database

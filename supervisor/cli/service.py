@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.options import DatabaseUrl, RunDir, Schema
+from supervisor.runtime.platform.windows import refuse_on_windows
 
 _LEVELS = "debug, info, warning or error"
 RELOAD_DRAIN_S = 2.0
@@ -58,6 +59,7 @@ def run(
     ] = None,
 ) -> None:
     """Run the service until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md."""
+    refuse_on_windows("the service")
     from supervisor.cli.common import leave, load, serve
     from supervisor.cli.error_report import report, report_fault
     from supervisor.errors import SupervisorError

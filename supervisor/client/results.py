@@ -32,6 +32,7 @@ from supervisor.db.queries import results as results_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
 from supervisor.model.job_options import Enqueued, install_waiter
+from supervisor.runtime.platform import loops
 
 if TYPE_CHECKING:
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -118,12 +119,8 @@ async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float |
 
 
 async def _over_address(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
-    hub = results_sql.Hub(address, schema, connect_timeout_s=CONNECT_TIMEOUT_S)
-    hub.start()
-    try:
-        return await hub.wait(job_id, timeout)
-    finally:
-        await hub.close()
+    async with Results(address, schema=schema) as results:
+        return await results.of(job_id, timeout=timeout)
 
 
 class Results:
@@ -149,13 +146,18 @@ class Results:
         self._hub: results_sql.Hub | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._guest: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
     async def of(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
         """Wait for a job as `result_of` does."""
         job_id, seconds = _id_of(job), _seconds(timeout)
-        if self._hub is None or self._loop is not asyncio.get_running_loop():
+        loop = asyncio.get_running_loop()
+        if self._hub is None or self._loop is None or loop not in (self._loop, self._guest):
             raise CannotWait("Results is not open on this event loop: use it in an `async with` block")
-        return await self._hub.wait(job_id, seconds)
+        waiting = self._hub.wait(job_id, seconds)
+        if loop is self._guest:
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waiting, self._loop))
+        return await waiting
 
     def wait(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
         """Wait for a job as `result_of` does, and block the calling thread."""
@@ -172,13 +174,22 @@ class Results:
             raise
 
     async def __aenter__(self) -> Self:
-        self._begin()
+        loop = asyncio.get_running_loop()
+        if loops.watches_sockets(loop):
+            self._begin()
+        else:
+            self.__enter__()
+            self._guest = loop
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._end()
+        if self._guest is None:
+            await self._end()
+        else:
+            self._guest = None
+            await asyncio.to_thread(self.__exit__, kind, error, trace)
 
     def _begin(self) -> None:
         if self._hub is not None:
@@ -195,7 +206,7 @@ class Results:
     def __enter__(self) -> Self:
         if self._hub is not None:
             raise CannotWait("Results is open already")
-        loop = asyncio.new_event_loop()
+        loop = loops.new_loop()
 
         def serve() -> None:
             asyncio.set_event_loop(loop)

@@ -13,7 +13,6 @@ Elsewhere: the application (app.py); how the service starts and restarts the chi
 import asyncio
 import contextlib
 import errno
-import signal
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
@@ -24,6 +23,8 @@ from supervisor.dashboard import DEFAULT_PORT
 from supervisor.dashboard.app import Dashboard
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.loops import on_stop_signals
+from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings import Settings
 
 _STOP_S: Final = 2
@@ -44,7 +45,8 @@ def bind(settings: Settings) -> socket.socket:
     family, _, _, _, address = found[0]
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if not is_windows():  # there it would allow a port that another program listens on
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind(address)
         sock.listen(128)
     except OSError as error:
@@ -119,15 +121,12 @@ async def _stopped_by(server: uvicorn.Server, until: asyncio.Event) -> AsyncIter
         await until.wait()
         stop()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop)
     waiting = loop.create_task(wait())
     try:
-        yield
+        with on_stop_signals(stop):
+            yield
     finally:
         waiting.cancel()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.remove_signal_handler(number)
 
 
 def _host(sock: socket.socket, settings: Settings) -> str:

@@ -22,6 +22,8 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeVar
 
+from supervisor.runtime.platform import loops
+
 T = TypeVar("T")
 
 
@@ -97,7 +99,7 @@ class SideLoop:
         me = threading.get_ident()
         with self._changed:
             if self._running is None:
-                loop = asyncio.new_event_loop()
+                loop = loops.new_loop()
                 self._running = (loop, threading.Thread(target=loop.run_forever, name="steps", daemon=True))
                 self._running[1].start()
             loop = self._running[0]
@@ -167,7 +169,7 @@ def _run(work: Awaitable[T]) -> T:
         wanted.cancel()
         return None
 
-    with asyncio.Runner() as runner:
+    with loops.runner() as runner:
         task = runner.get_loop().create_task(body())
         while (wanted := runner.run(go_on())) is not None:
             try:

@@ -23,7 +23,6 @@ Elsewhere: adding the files up (page.py).
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import shutil
@@ -80,6 +79,8 @@ def make_directory(run_dir: Path) -> Path:
 
 
 def _make_directory(run_dir: Path) -> Path:
+    import fcntl  # Windows lacks it, and imports this module for `supervisor.testing`
+
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
     for old in run_dir.glob("metrics-*"):
         with contextlib.suppress(OSError):

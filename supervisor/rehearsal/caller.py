@@ -25,6 +25,7 @@ from typing import Any, Final
 from supervisor.errors import SupervisorError
 from supervisor.runtime.exit_codes import FAILED
 from supervisor.runtime.package import interpreter
+from supervisor.runtime.platform.windows import refuse_on_windows
 
 _START_S: Final = 120.0
 _UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and programs may have changed files"
@@ -177,7 +178,9 @@ def rehearse(
 
     Raises:
         RehearsalFailed: The handlers cannot be imported, the database cannot be reached, or calls cannot be refused.
+        PlatformUnsupported: This is Windows.
     """
+    refuse_on_windows("a rehearsal")
     found: dict[int, Rehearsed] = {}
     asked = {"url": url, "schema": schema, "handlers": list(handlers), "statement_timeout_s": statement_timeout_s}
     kinds = dict(jobs)

@@ -46,7 +46,8 @@ class LogWriter:
         self._closed = False
         self.dropped = 0
         self._fresh()
-        os.register_at_fork(after_in_child=self._fresh)
+        if hasattr(os, "register_at_fork"):  # Windows has no forks
+            os.register_at_fork(after_in_child=self._fresh)
 
     def _fresh(self) -> None:
         # A signal handler that logs may interrupt `put` and call it again. SimpleQueue allows that, Queue does not.

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime.platform.cgroup import usable_cpus as usable_cpus
+from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings.quoting import parts
 
 ALL_QUEUES: Final = "*"
@@ -103,7 +104,7 @@ def runtime_dir() -> Path:
     if base:
         return Path(base) / "supervisor"
     try:
-        return Path(tempfile.gettempdir()) / f"supervisor-{os.getuid()}"
+        return Path(tempfile.gettempdir()) / ("supervisor" if is_windows() else f"supervisor-{os.getuid()}")
     except FileNotFoundError:  # every temporary directory is read-only
         raise SettingsInvalid(
             [

@@ -23,6 +23,7 @@ import pytest
 from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.db.schema.test_databases import Scratch, careless, forget_jobs, rolled_back
 from supervisor.db.statements import queue_schema
+from supervisor.runtime.platform.windows import refuse_on_windows
 
 if TYPE_CHECKING:
     from supervisor.adapters.protocols import SyncConn
@@ -35,6 +36,7 @@ def supervisor_server() -> Iterator[str]:
     if given:
         yield given
         return
+    refuse_on_windows("the embedded PostgreSQL", "set SUPERVISOR_TEST_DATABASE_URL to a server for the tests")
     # Not below pytest's own directories: if root runs the tests, PostgreSQL runs as another account, which cannot
     # read them.
     home = Path(tempfile.gettempdir()) / f"pg-supervisor-test-{os.getpid()}"

@@ -13,7 +13,6 @@ Elsewhere: which server it leads to (server_choice.py); who opens and replaces c
 """
 
 import asyncio
-import os
 import re
 import socket
 from collections.abc import Mapping
@@ -44,7 +43,7 @@ _TEXTS: Final = ("text", "varchar", "name", "bpchar")
 
 def hang_up(conn: AsyncConnection | Connection) -> None:
     """Close the socket of *conn* without asking the server. A caller that waits for an answer gets an error at once."""
-    with suppress(psycopg.Error, OSError), socket.socket(fileno=os.dup(conn.fileno())) as sock:
+    with suppress(psycopg.Error, OSError), socket.socket(fileno=socket.dup(conn.fileno())) as sock:
         sock.shutdown(socket.SHUT_RDWR)
 
 

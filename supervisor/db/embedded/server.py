@@ -28,7 +28,6 @@ them (installation.py).
 
 import atexit
 import contextlib
-import fcntl
 import hashlib
 import os
 import re
@@ -44,6 +43,10 @@ from supervisor.db.embedded.installation import Account, closed_to, find_program
 from supervisor.db.embedded.project_databases import database_of
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.windows import is_windows, refuse_on_windows
+
+if not is_windows():
+    import fcntl
 
 log = get_logger(__name__)
 
@@ -79,7 +82,9 @@ class EmbeddedPostgres:
         Raises:
             SettingsInvalid: The extra is not installed, or the data directory cannot be used.
             DatabaseUnavailable: The server did not start. The text has the end of its log.
+            PlatformUnsupported: This is Windows.
         """
+        refuse_on_windows("the embedded PostgreSQL", "set SUPERVISOR_DATABASE_URL, or use WSL or a container")
         if self.cluster and self._users_fd is not None and self._pid == os.getpid():
             return self._address
         began = time.monotonic()

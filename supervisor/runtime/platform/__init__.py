@@ -11,6 +11,8 @@
     marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of notes
     sandbox          seccomp, Landlock                 none; the caller is told
 
+For Windows, which runs no service: what is refused there (windows.py), and event loops (loops.py).
+
 Always true: the way is chosen by what the system has. No other package uses one of these facilities. Every module here
 can be imported on Windows.
 

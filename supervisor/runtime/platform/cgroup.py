@@ -30,7 +30,7 @@ def directories(root: Path = ROOT, own: Path = _OWN) -> tuple[Path, ...]:
     """Return where files about memory may be: this process's group, then the root. In a container both are often
     one."""
     try:
-        lines = [line.split(":", 2) for line in own.read_text().splitlines()]
+        lines = [line.split(":", 2) for line in own.read_text("utf-8").splitlines()]
     except OSError:
         return ()
     trees = {"": root, "memory": root / "memory"}
@@ -72,7 +72,7 @@ def memory_limit_mb(root: Path) -> int | None:
     """The memory limit of this container in MiB, or None."""
     for name in ("memory.max", "memory/memory.limit_in_bytes"):
         try:
-            text = (root / name).read_text().strip()
+            text = (root / name).read_text("utf-8").strip()
         except OSError:
             continue
         if text.isdigit() and int(text) < _NO_LIMIT:
@@ -85,7 +85,7 @@ def oom_kills() -> int:
     for place in directories():
         for name in ("memory.events", "memory.oom_control"):  # of version 2, of version 1
             try:
-                lines = (place / name).read_text().splitlines()
+                lines = (place / name).read_text("utf-8").splitlines()
                 return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
             except (OSError, ValueError):  # no such file here; the root may have one
                 continue
@@ -102,7 +102,7 @@ def usable_cpus(root: Path = ROOT) -> int:
     # cgroup version 2 has the quota in one file, version 1 in two.
     for names in (("cpu.max",), ("cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us")):
         try:
-            quota, period = " ".join((root / name).read_text() for name in names).split()
+            quota, period = " ".join((root / name).read_text("utf-8") for name in names).split()
             if int(quota) > 0:  # version 1 writes -1 if there is no quota
                 return max(1, min(count, math.ceil(int(quota) / int(period))))
         except (OSError, ValueError):  # the other cgroup version, or no quota ("max")

@@ -28,7 +28,8 @@ from supervisor.runtime.platform import this_process
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import forget_connections
 
-_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+# By name: Windows lacks some, and imports this module for `supervisor.testing`.
+_SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")]
 
 inside = False
 """Whether this process is a fork of a worker."""

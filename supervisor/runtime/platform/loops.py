@@ -1,0 +1,69 @@
+"""Event loops on which psycopg works, for the code that also runs on Windows.
+
+Python's default loop there cannot watch a socket, which psycopg needs. Its other loop can, but has no signal handlers.
+uvloop does not exist there.
+"""
+
+import asyncio
+import contextlib
+import signal
+import socket
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, Final, TypeVar
+
+from supervisor.runtime.platform.windows import is_windows
+
+T = TypeVar("T")
+_STOPS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    """A loop of the application's usual kind; on Windows one that can watch sockets."""
+    return asyncio.SelectorEventLoop() if is_windows() else asyncio.new_event_loop()
+
+
+def fast_loop() -> asyncio.AbstractEventLoop:
+    """A loop of uvloop, where that exists."""
+    if is_windows():
+        return new_loop()
+    import uvloop
+
+    return uvloop.new_event_loop()
+
+
+def runner() -> asyncio.Runner:
+    """A runner whose loop is like that of `new_loop`."""
+    return asyncio.Runner(loop_factory=new_loop if is_windows() else None)
+
+
+def run_fast(work: Coroutine[Any, Any, T]) -> T:
+    """Run *work* on a new `fast_loop`."""
+    with asyncio.Runner(loop_factory=fast_loop) as running:
+        return running.run(work)
+
+
+def watches_sockets(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether psycopg works on *loop*."""
+    if not is_windows():
+        return True
+    with socket.socket() as unused:
+        try:
+            loop.add_reader(unused, lambda: None)
+        except NotImplementedError:
+            return False
+        loop.remove_reader(unused)
+    return True
+
+
+@contextlib.contextmanager
+def on_stop_signals(stop: Callable[[], object]) -> Iterator[None]:
+    """Let the running loop call *stop* for each SIGTERM and SIGINT during the block."""
+    loop = asyncio.get_running_loop()
+    with contextlib.ExitStack() as undo:
+        for number in _STOPS:
+            if is_windows():
+                undo.callback(signal.signal, number, signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop)))
+            else:
+                loop.add_signal_handler(number, stop)
+                undo.callback(loop.remove_signal_handler, number)
+        yield
