@@ -82,6 +82,10 @@ class Adapter(ABC):
         """The reason why this connection cannot listen now. None if it can."""
         return None
 
+    def take_rollback_mark(self) -> bool:
+        """Whether the library refuses statements until a rollback. It then takes them again: send that rollback."""
+        return False
+
     @abstractmethod
     def run(self, operation: Operation[T]) -> T | Coroutine[Any, Any, T]:
         """Run *operation* and return its result, or a coroutine for it if `is_async`."""

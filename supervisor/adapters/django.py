@@ -136,11 +136,18 @@ def connected_like(conn: Any) -> Any:
 
 
 @contextmanager
-def undone(alias: str) -> Iterator[None]:
-    """Run a transaction of Django and roll it back. Blocks in it may ask to be durable, as in Django's own tests."""
+def around_runs(alias: str) -> Iterator[None]:
+    """Run a transaction of Django. Blocks in it may ask to be durable, as in Django's own tests."""
     block: Any = transaction.atomic(using=alias)
     block._from_testcase = True
     with block:
+        yield
+
+
+@contextmanager
+def undone(alias: str) -> Iterator[None]:
+    """Run such a transaction and roll it back."""
+    with around_runs(alias):
         yield
         transaction.set_rollback(True, using=alias)
 
@@ -163,6 +170,10 @@ class DjangoAdapter(SyncAdapter):
     @property
     def listener(self) -> psycopg.PsycopgAdapter | psycopg.PsycopgAsyncAdapter | None:
         return psycopg.adapt(self.driver)
+
+    def take_rollback_mark(self) -> bool:
+        marked, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False
+        return bool(marked)
 
     def fetch(self, statement: Statement) -> Rows:
         with self._wrapper.cursor() as cursor:

@@ -44,12 +44,13 @@ from supervisor.cli.slots import slots
 from supervisor.cli.status import status
 from supervisor.cli.steps import answer, signal
 from supervisor.cli.story import story
+from supervisor.cli.try_job import try_
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.secrets import mask
 
 _SECTIONS = {
-    "Run jobs": ("run", "enqueue", "demo"),
+    "Run jobs": ("run", "enqueue", "try", "demo"),
     "Look at them": ("status", "jobs", "dashboard", "doctor", "mcp"),
     "Control them": ("queues", "schedules", "needs", "signal", "slots", "drain"),
     "Events and brokers": ("outbox", "relay", "consume"),
@@ -104,6 +105,7 @@ _commands: tuple[Callable[..., None], ...] = (
 )  # fmt: skip
 for _command in _commands:
     app.command()(_command)
+app.command("try")(try_)
 jobs.command("list")(list_)
 for _command in (show, story, logs, answer, failures):
     jobs.command()(_command)
@@ -200,7 +202,7 @@ def run(words: Sequence[str] | None, program: str) -> int:
         say("nothing was done")
         return exit_codes.FAILED
     except KeyboardInterrupt:
-        return 130
+        return exit_codes.INTERRUPTED
     except SupervisorError as error:
         return report(error)
     except Exception:

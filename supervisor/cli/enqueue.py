@@ -129,7 +129,6 @@ def enqueue(
     from supervisor.db.queries.operator import refusals
     from supervisor.errors import InvalidJob
     from supervisor.model.new_job import NewJob
-    from supervisor.model.payload import json_text
 
     options: dict[str, Any] = {
         "queue": queue,
@@ -162,11 +161,7 @@ def enqueue(
             options[field] = read_option(name, text, read)
     if headers:
         options["headers"] = dict(read_option("--header", text, header) for text in headers)
-    if payload == "-":
-        given = sys.stdin.buffer.read()
-        if not given.strip():
-            raise InvalidJob("payload", "standard input was empty; write {} for no arguments")
-        payload = json_text(given)
+    payload = payload_text(payload)
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
     job = NewJob(kind, payload, **{name: value for name, value in options.items() if value is not None})
     settings = load(database_url=database_url, schema=schema)
@@ -186,6 +181,19 @@ def enqueue(
         output.console().print(f"job {added.id} holds the unique key and {what}", style="yellow")
     if running and kind not in running:
         output.console(stderr=True).print(no_handler(kind, running), style="yellow")
+
+
+def payload_text(argument: str) -> str:
+    """The payload that an argument gives: itself, or for - the standard input."""
+    from supervisor.errors import InvalidJob
+    from supervisor.model.payload import json_text
+
+    if argument != "-":
+        return argument
+    given = sys.stdin.buffer.read()
+    if not given.strip():
+        raise InvalidJob("payload", "standard input was empty; write {} for no arguments")
+    return json_text(given)
 
 
 def no_handler(kind: str, running: Collection[str]) -> str:

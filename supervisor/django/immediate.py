@@ -25,6 +25,7 @@ class ImmediateServices:
 
     rehearsal = False
     in_test = True
+    stands_in = True
 
     def __init__(self, kind: str) -> None:
         self._kind = kind

@@ -1,1 +1,1 @@
-"""Running a handler without a worker: for the tests of applications, and for rehearsals."""
+"""Running a handler without a worker: for the tests of applications, for rehearsals, and for `supervisor try`."""

@@ -194,6 +194,10 @@ class Runs:
             self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
         return on_connection(self._steps, lambda: self.session)
 
+    def performance(self, job: ClaimedJob) -> Performance:
+        """The next run of *job*."""
+        return Performance(job, self.offers(job))
+
     def ended(self, performance: Performance) -> None:
         """A handler has ended, and its end is not stored yet."""
 
@@ -206,12 +210,12 @@ class Runs:
         """Run *job*, which this session has claimed, and store how the run ended."""
         schema, session = self.schema, self.session
         guarded: bool = yield testing_sql.guard(self.adapter)
-        performance = Performance(job, self.offers(job))
+        performance = self.performance(job)
         yield performance
         self.ended(performance)
         kept: bool = True
         if guarded:
-            kept = yield testing_sql.unguard()
+            kept = yield testing_sql.unguard(self.adapter)
         run = performance.run
         done = run.finished or (run.outcome is not None and run.outcome.event == "done")
         settled: SettledJob | None = None

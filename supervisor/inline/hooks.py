@@ -11,15 +11,13 @@ Elsewhere: running hooks (worker/hooks.py).
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.inline import own_loop
 from supervisor.model.hooks import Hook, Hooks, StartHook, hooks
-from supervisor.worker.hooks import adopt
+from supervisor.worker.hooks import CallPlain, adopt
 
 if TYPE_CHECKING:
     from supervisor.model.handler import Handler
@@ -70,29 +68,27 @@ def _with_needed(starts: Iterable[StartHook[Any]]) -> set[Hook]:
     return found
 
 
-async def call_outside(call: Callable[[], Any]) -> Any:
-    """Call a plain function in the thread of the test, while the event loop that `own_loop.run` has started stands
-    still."""
-    return await _in_context(call, own_loop.outside)
+def in_one_context(send: CallPlain) -> CallPlain:
+    """Return what calls the plain functions of one run by *send*, which leaves the event loop.
 
+    They see the context variables of the calling task, which takes over what they set. They all run in one context: a
+    hook can reset a variable after its `yield` only in the context in which it has set it.
+    """
+    context = contextvars.Context()
 
-async def call_in_thread(call: Callable[[], Any]) -> Any:
-    """Call a plain function in a thread."""
-    return await _in_context(call, asyncio.to_thread)
+    async def call_plain(call: Callable[[], Any]) -> Any:
+        context.run(adopt, contextvars.copy_context())
 
+        def guarded() -> tuple[Any, BaseException | None]:
+            try:
+                return context.run(call), None
+            except BaseException as error:  # a future does not take every error
+                return None, error
 
-async def _in_context(call: Callable[[], Any], send: Callable[[Callable[[], Any]], Awaitable[Any]]) -> Any:
-    """Let *send* call *call* with the context variables of this task, and take over what it sets."""
-    context = contextvars.copy_context()
+        value, error = await send(guarded)
+        adopt(context)
+        if error is not None:
+            raise error
+        return value
 
-    def guarded() -> tuple[Any, BaseException | None]:
-        try:
-            return context.run(call), None
-        except BaseException as error:  # a future does not take every error
-            return None, error
-
-    value, error = await send(guarded)
-    adopt(context)
-    if error is not None:
-        raise error
-    return value
+    return call_plain

@@ -167,6 +167,8 @@ class OnConnection(InTest):
 
     async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
         """Store *notes*. Raises LeaseLost."""
+        if any(note.error for note in notes):
+            await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
         if not await self._kept(testing_sql.store_steps(self.schema, self._session, notes)):
             raise LeaseLost(run.job.id)
 

@@ -46,9 +46,7 @@ _calls: Final[ContextVar[asyncio.Queue[_Call] | SideLoop | None]] = ContextVar("
 
 def run(work: Awaitable[T]) -> T:
     """Await *work* in a new event loop: in this thread, or in another one if this thread already runs a loop."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+    if not _has_loop():
         return _run(work) if "django.db" not in sys.modules else _run_by_django(work)
     over: Future[T] = Future()
 
@@ -62,6 +60,15 @@ def run(work: Awaitable[T]) -> T:
     thread.start()
     thread.join()
     return over.result()
+
+
+def _has_loop() -> bool:
+    """Whether this thread runs a loop. No work may run in the `except`: its errors would get that one as context."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 async def outside(call: Callable[[], T]) -> T:

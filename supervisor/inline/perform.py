@@ -13,11 +13,11 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from supervisor.errors import UnknownKind
 from supervisor.inline import own_loop
-from supervisor.inline.hooks import call_in_thread, call_outside, concerning, provided
+from supervisor.inline.hooks import concerning, in_one_context, provided
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
@@ -30,6 +30,7 @@ from supervisor.worker.run import Run
 if TYPE_CHECKING:
     from supervisor.inline.job_services import InTest
     from supervisor.model.claims import ClaimedJob
+    from supervisor.model.hooks import Hooks
     from supervisor.model.job import Lend
     from supervisor.worker.job_services import Offers
     from supervisor.worker.transactions import FinishingTransaction
@@ -40,6 +41,7 @@ class Services(WorkerRunServices):
 
     __slots__ = ()
     in_test = True
+    stands_in = True
 
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""
@@ -58,11 +60,17 @@ class Performance:
     Args:
         offers: What the Job object of the handler needs from its surroundings (job_services.py).
         cancel: Ask the handler to stop as soon as it has begun.
+
+    Attributes:
+        value: What the handler has returned.
     """
+
+    services: ClassVar[type[Services]] = Services
 
     def __init__(self, job: ClaimedJob, offers: Offers, *, cancel: bool = False) -> None:
         self.run = Run(job, 0)
         self.exception: BaseException | None = None
+        self.value: object = None
         self._cancel = cancel
         self._offers = offers
         offers.hooks.made.update(provided)
@@ -75,7 +83,7 @@ class Performance:
         if handler.is_async:
             own_loop.run(self._await(handler))
         elif self._needs_hooks(handler):
-            own_loop.run(self._call_within_hooks(handler, call_outside))
+            own_loop.run(self._call_within_hooks(handler, in_one_context(own_loop.outside)))
         else:
             self._call(handler)
 
@@ -87,9 +95,17 @@ class Performance:
         if handler.is_async:
             await self._await(handler)
         elif self._needs_hooks(handler):
-            await self._call_within_hooks(handler, call_in_thread)
+            await self._call_within_hooks(handler, in_one_context(asyncio.to_thread))
         else:
             await asyncio.to_thread(self._call, handler)
+
+    def timeout_of(self, handler: Handler[...]) -> float | None:
+        """The seconds that the run may take."""
+        return handler.timeout if self.run.job.timeout_s is None else self.run.job.timeout_s
+
+    def hooks_for(self, handler: Handler[...]) -> Hooks:
+        """The hooks that are called around the run."""
+        return concerning(handler)
 
     def _prepare(self) -> Handler[...] | None:
         run, job = self.run, self.run.job
@@ -104,15 +120,16 @@ class Performance:
         if job.timeout_s == 0:
             self._ended(Outcome.expired())
             return None
-        timeout = job.timeout_s if job.timeout_s is not None else handler.timeout
+        timeout = self.timeout_of(handler)
         if timeout is not None:
             run.deadline = run.started + timeout
-        run.context = job_of(job, None if timeout is None else run.deadline, Services(run, self._offers))
+        run.context = job_of(job, None if timeout is None else run.deadline, self.services(run, self._offers))
         return handler
 
     def _call(self, handler: Handler[...]) -> None:
         try:
-            outcome = self.run.returned(self._value(handler))
+            self.value = self._value(handler)
+            outcome = self.run.returned(self.value)
         except BaseException as error:
             self._raised(error)
             if isinstance(error, KeyboardInterrupt):  # the user wants to stop the tests
@@ -139,7 +156,7 @@ class Performance:
     # ---- hooks
 
     def _needs_hooks(self, handler: Handler[...]) -> bool:
-        needed = concerning(handler)
+        needed = self.hooks_for(handler)
         return bool(needed.life or needed.around or needed.errors)
 
     @asynccontextmanager
@@ -148,7 +165,7 @@ class Performance:
         hooks = self._offers.hooks
         hooks.call = call
         try:
-            await hooks.start(concerning(handler), one_run=True)
+            await hooks.start(self.hooks_for(handler), one_run=True)
             yield hooks
         finally:
             await hooks.stop(lambda: math.inf)
@@ -162,7 +179,8 @@ class Performance:
         job = self.run.context
         assert job is not None  # `_prepare` has made it
         try:
-            outcome = self.run.returned(await hooks.wrap(job, call))
+            self.value = await hooks.wrap(job, call)
+            outcome = self.run.returned(self.value)
         except BaseException as error:
             failure = failure_of(self.run, self._raised(error), error)
             if failure is not None:

@@ -110,7 +110,12 @@ class RunServices(Protocol):
 
     @property
     def in_test(self) -> bool:
-        """Whether a test or a rehearsal runs the handler, on its own connection, and no worker."""
+        """Whether no worker runs the handler, so the job's transactions are savepoints on the caller's connection."""
+        ...
+
+    @property
+    def stands_in(self) -> bool:
+        """Whether that connection stands in for the application's own, as in a test or a rehearsal."""
         ...
 
     def transaction(self, lend: Lend | None = None) -> JobTransaction:

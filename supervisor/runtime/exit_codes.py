@@ -18,5 +18,9 @@ SOFTWARE: Final = 70
 """No worker could start, or the program's own code failed."""
 CUT: Final = 75
 """The service stopped, but it interrupted running jobs at the drain deadline; they are queued again."""
+UNFINISHED: Final = 75
+"""`supervisor try`: the job has neither failed nor ended; it would go on later."""
 CONFIG: Final = 78
 """A setting is wrong, the handlers cannot be imported, or the schema has the wrong version."""
+INTERRUPTED: Final = 130
+"""Ctrl-C has ended the command."""

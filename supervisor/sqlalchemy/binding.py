@@ -202,7 +202,7 @@ class Binding(AbstractContextManager["Binding"]):
 
     def _place_of(self, engine: Engine) -> _Place | None:
         """The place of *engine*; None if it is on another database than the job."""
-        if self._job.services is not None and self._job.services.in_test:
+        if self._job.services is not None and self._job.services.stands_in:
             is_main = self._main is not None and engine.dialect is self._main.dialect
             is_named = engine.url.database == self._driver.info.dbname
             if (is_main or is_named) if self._job.rehearsal else (is_main and not is_named):

@@ -46,6 +46,7 @@ class WorkerRunServices:
 
     __slots__ = ("_offers", "_run", "root")
     in_test = False
+    stands_in = False
 
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run

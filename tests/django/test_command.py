@@ -13,6 +13,7 @@ from supervisor.django.models import Schedule
 from supervisor.schedules import run_schedule
 from tests.support.database import Database
 from tests.support.project.tasks import add, sync_stock
+from tests.support.terminal import CTRL_C, Terminal
 from tests.support.waiting import wait_until
 
 ROOT: Final = Path(__file__).parents[2]
@@ -71,3 +72,49 @@ def test_a_file_of_variables_reaches_settings_py_and_wins_over_its_defaults(db: 
 
     assert (done.returncode, done.stderr) == (0, "")
     assert "of.this.database" in done.stdout
+
+
+TRIED: Final = """
+import asyncio
+from django.contrib.contenttypes.models import ContentType
+from supervisor.django import task
+import supervisor.django.handlers
+
+@task
+def twice():
+    for _ in range(2):
+        ContentType.objects.create(app_label="task", model="twice")
+
+@task(takes_context=True)
+def in_step(context):
+    context.job.step("twice", twice.func)
+
+@task
+async def hang():
+    await ContentType.objects.acreate(app_label="task", model="hang")
+    print("hanging")
+    await asyncio.sleep(600)
+"""
+
+
+def test_a_task_is_tried_in_one_transaction_with_the_orm(site: Any, db: Database, tmp_path: Path) -> None:
+    (tmp_path / "manage.py").write_text(MANAGE)
+    (tmp_path / "tried.py").write_text(TRIED)
+    env = {"EFFECTS_DATABASE_URL": db.conninfo, "DJANGO_SETTINGS_MODULE": "tests.support.project.settings"}
+    create = ("tests.support.project.tasks.create", '{"args": ["made"]}')
+
+    def tried(*words: str, until: str = "") -> tuple[int, str, list[Any]]:
+        with Terminal(["try", *words], tmp_path, env, program=("manage.py", "supervisor")) as terminal:
+            if until:
+                terminal.shows(until)
+                terminal.type(CTRL_C)
+            code = terminal.ends()
+            return code, terminal.text, db.rows("select model from django_content_type where app_label = 'task'")
+
+    assert tried(*create)[::2] == (0, [])
+    for kind in ("tried.twice", "tried.in_step"):
+        code, text, rows = tried(kind, "--handlers=tried", "--commit")
+        assert (code, rows, ", in twice\n" in text, "dead): IntegrityError" in text) == (1, [], True, True), text
+    code, text, rows = tried("tried.hang", "--handlers=tried", "--commit", until="hanging")
+    assert (code, rows, ", in hang\n" in text) == (130, [], True), text
+    assert tried(*create, "--commit")[::2] == (0, [("made",)])

@@ -260,6 +260,11 @@ def claim_dead(schema: str, session: int, job_id: int) -> Operation[ClaimedJob |
     """Retry a dead job and claim it, whatever it would have to wait for. None if it is not dead."""
     if not (yield from ask(schema, "retry_job", ids=numbers([job_id]))):
         return None
+    return (yield from claim_now(schema, session, job_id))
+
+
+def claim_now(schema: str, session: int, job_id: int) -> Operation[ClaimedJob]:
+    """Claim a queued job, whatever it would have to wait for."""
     yield from send(schema, _WITHOUT_KEYS, job_id)
     [row] = yield from send(schema, _CLAIM_ONE, session, job_id)
     return ClaimedJob(*row)
@@ -340,15 +345,24 @@ def guard_again(adapter: Adapter) -> Operation[None]:
         yield Statement("savepoint supervisor_run")
 
 
-def unguard() -> Operation[bool]:
+def undo_if_marked(adapter: Adapter) -> Operation[bool]:
+    """Go back to the savepoint if a failed write of Django's ORM asks for it. Return whether it has."""
+    if not adapter.take_rollback_mark():
+        return False
+    yield Statement("rollback to savepoint supervisor_run")
+    return True
+
+
+def unguard(adapter: Adapter) -> Operation[bool]:
     """Keep what was written since `guard`, or undo it if the transaction is aborted. Return whether it was kept."""
+    undone = yield from undo_if_marked(adapter)
     try:
         yield Statement("release savepoint supervisor_run")
     except Exception:  # the transaction is aborted, and only a rollback to the savepoint makes it usable again
         yield Statement("rollback to savepoint supervisor_run")
         yield Statement("release savepoint supervisor_run")
         return False
-    return True
+    return not undone
 
 
 def never_commit() -> Operation[None]:

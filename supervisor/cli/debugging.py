@@ -1,0 +1,109 @@
+"""Ctrl-C and tracebacks for a handler that runs in the foreground.
+
+Elsewhere: the command (try_job.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import importlib
+import os
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from supervisor.inline.foreground import quits_debugger
+from supervisor.runtime import exit_codes, log
+from supervisor.runtime.formatting import escaped
+from supervisor.runtime.secrets import mask
+
+if TYPE_CHECKING:
+    from supervisor.worker.run import Run
+
+_MACHINERY: Final = (
+    os.path.dirname(os.path.dirname(__file__)) + os.sep,
+    *(os.path.dirname(str(package.__file__)) + os.sep for package in (asyncio, concurrent.futures, importlib)),
+    "<frozen importlib",
+)
+"""How the files begin whose frames lie between this command and the user's code."""
+
+
+class CtrlC:
+    """In this block, the first Ctrl-C stops the handler, which can clean up. The second one ends the process.
+
+    Attributes:
+        run: Returns the run of the handler, if one has begun.
+    """
+
+    def __init__(self) -> None:
+        self.run: Callable[[], Run | None] = lambda: None
+        self._pressed = self._ignored = False
+        self._before: Any = None
+
+    def __enter__(self) -> Self:
+        if threading.current_thread() is threading.main_thread():
+            self._before = signal.signal(signal.SIGINT, self._interrupt)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._before is not None:
+            signal.signal(signal.SIGINT, self._before)
+
+    def ignore(self) -> None:
+        """Let nothing interrupt the rest of the block."""
+        self._ignored = True
+
+    def _interrupt(self, _: int, frame: FrameType | None) -> None:
+        if self._ignored:
+            return
+        if any(one.f_globals.get("__name__") == "bdb" for one, _ in traceback.walk_stack(frame)):
+            raise KeyboardInterrupt  # at the debugger's prompt it only drops the line
+        if self._pressed:
+            os.write(2, b"supervisor: interrupted twice; the transaction of the job is rolled back\n")
+            os._exit(exit_codes.INTERRUPTED)
+        self._pressed = True
+        run = self.run()
+        if run is None or run.outcome is not None:
+            raise KeyboardInterrupt
+        if run.task is not None and not _in_task():
+            os.write(2, b"supervisor: cancelling the handler; Ctrl-C again ends the process\n")
+            run.task.get_loop().call_soon_threadsafe(run.stop, "cancel")
+            return
+        run.stop_reason = "cancel"  # so error hooks do not report it
+        raise KeyboardInterrupt
+
+
+def _in_task() -> bool:
+    """Whether this thread runs a task now, which cannot be cancelled before its next `await`."""
+    try:
+        return asyncio.current_task() is not None
+    except RuntimeError:
+        return False
+
+
+def print_traceback(error: BaseException | None, *, debug: bool = False) -> None:
+    """Print *error* with the frames of the user's code, if it has any. With *debug*, open the debugger there."""
+    if error is None or quits_debugger(error):
+        return
+    shown = traceback.TracebackException.from_exception(error)
+    if not _prune(shown) and not isinstance(error, SyntaxError):
+        return
+    sys.stdout.flush()
+    log.flush()
+    sys.stderr.writelines(f"{escaped(line)}\n" for line in mask("".join(shown.format())).splitlines())
+    if debug:
+        import pdb  # noqa: T100 - the user has asked for it
+
+        pdb.post_mortem(error.__traceback__)
+
+
+def _prune(shown: traceback.TracebackException) -> bool:
+    """Remove the frames of the machinery, also from causes and members. Returns whether any frame is left."""
+    shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(_MACHINERY)]
+    others = [_prune(one) for one in (shown.__cause__, shown.__context__, *(shown.exceptions or ())) if one]
+    return bool(shown.stack) or any(others)

@@ -1,0 +1,240 @@
+"""`supervisor try`: runs one job in the foreground, where breakpoints and tracebacks work.
+
+Always true: the job and what it writes on the job's connection are one transaction. It commits only with --commit, and
+only if the job is done. So wherever this process dies, no job is left for a service to run.
+
+Elsewhere: running the job (inline/foreground.py); Ctrl-C and tracebacks (debugging.py).
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from supervisor.cli.error_report import CommandFailed, say, wrong_use
+from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.runtime import exit_codes
+
+if TYPE_CHECKING:
+    from supervisor.inline.foreground import Tried
+    from supervisor.model.handler import Handler
+    from supervisor.settings import Settings
+
+_UNDONE = "rolled back: the job and its transactions. Whatever else it has done stays"
+
+
+class _Undo(Exception):
+    """Rolls the transaction back."""
+
+
+def try_(
+    kind: Annotated[str, typer.Argument(help="The name of its handler, such as email.welcome.", show_default=False)],
+    payload: Annotated[
+        str,
+        typer.Argument(
+            metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object; - reads them from stdin."
+        ),
+    ] = "{}",
+    handlers: Annotated[
+        str | None, typer.Option(metavar="MODULES", help="Modules with handlers (default: handlers).")
+    ] = None,
+    commit: Annotated[
+        bool, typer.Option("--commit", help="If the job is done, keep it and what it wrote in its transactions.")
+    ] = False,
+    signals: Annotated[
+        list[str] | None,
+        typer.Option("--signal", metavar="NAME[=JSON]", help="A signal for this job alone; repeatable."),
+    ] = None,
+    skip_waits: Annotated[
+        bool, typer.Option("--skip-waits", help="Let sleeps and the time limits of waits pass at once.")
+    ] = False,
+    post_mortem: Annotated[bool, typer.Option("--pdb", help="Open the debugger where the handler has raised.")] = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Run one job here, without a service: breakpoint() works. Its transactions are rolled back unless you --commit."""
+    from supervisor.cli import output
+    from supervisor.cli.common import load
+    from supervisor.cli.enqueue import payload_text
+    from supervisor.model.new_job import NewJob
+
+    payload = NewJob(kind, payload_text(payload)).payload_json
+    settings = load(database_url=database_url, schema=schema, handlers=handlers)
+    given = dict(map(_signal, signals or ()))
+    with _stdout_to_stderr() if as_json else nullcontext():
+        handler = _handler(kind, settings)
+        _tell(f"running {kind} here; its transactions {'commit if it is done' if commit else 'will be rolled back'}")
+        tried = _run(handler, payload, settings, given, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem)
+    ran, committed = tried.ran, commit and tried.ran.status == "done"
+    code, words = _verdict(tried)
+    if as_json:
+        facts = {name: getattr(ran, name) for name in ("id", "kind", "event", "reason", "error")}
+        output.print_json({**facts, "returned": _shown(tried.value), "committed": committed})
+    _tell(f"{ran.kind} {words}")
+    if committed:
+        _tell(f"committed as job {ran.id}, with what it wrote in its transactions")
+    else:
+        _tell(_UNDONE + (" (--commit keeps all)" if code == exit_codes.OK else ""))
+    raise typer.Exit(code)
+
+
+def _signal(text: str) -> tuple[str, str]:
+    """The name of a signal, and its value as it is stored."""
+    from supervisor.errors import InvalidJob
+    from supervisor.model.payload import encode_value, parse_json
+    from supervisor.model.steps import MAX_STEP_BYTES
+    from supervisor.runtime.encryption import seal
+
+    name, equals, value = text.partition("=")
+    try:
+        parsed = parse_json(value, "--signal") if equals else None
+        return name, seal(encode_value(parsed, field="--signal", max_bytes=MAX_STEP_BYTES))
+    except InvalidJob as error:
+        raise wrong_use("--signal", f"{error.reason}; a text needs quotes of its own: '{name}=\"yes\"'") from None
+
+
+def _handler(kind: str, settings: Settings) -> Handler[...]:
+    """Import the handlers, and return that of *kind*."""
+    from supervisor.cli.debugging import print_traceback
+    from supervisor.errors import HandlersFailed
+    from supervisor.model.finders import find
+    from supervisor.model.handler import registry
+    from supervisor.runtime import log
+    from supervisor.worker.registry import import_handlers
+
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+    try:
+        import_handlers(settings.handlers)
+    except HandlersFailed as error:
+        if isinstance(error.__cause__, KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        print_traceback(error.__cause__)
+        raise
+    log.adopt_logging()
+    if (found := registry().get(kind) or find(kind)) is not None:
+        return found
+    near = difflib.get_close_matches(kind, registry(), n=1)
+    hint = f"did you mean {near[0]}?" if near else "name its module with --handlers"
+    raise CommandFailed(f"no handler for {kind} is in {', '.join(settings.handlers)}: {hint}", exit_codes.USAGE)
+
+
+def _run(
+    handler: Handler[...],
+    payload: str,
+    settings: Settings,
+    signals: dict[str, str],
+    *,
+    commit: bool,
+    skip_waits: bool,
+    post_mortem: bool,
+) -> Tried:
+    from supervisor.cli import debugging
+    from supervisor.cli.common import connection
+    from supervisor.inline.foreground import Foreground
+    from supervisor.worker.hooks import StartFailed
+
+    with connection(settings) as own, suppress(_Undo), debugging.CtrlC() as ctrl_c, _transaction(own) as conn:
+        runs = Foreground(conn, settings.schema_, signals=signals, skip_waits=skip_waits, tell=_tell)
+        ctrl_c.run = lambda: runs.current.run if runs.current else None
+        try:
+            tried = runs.try_job(handler, payload)
+        except StartFailed as failed:
+            debugging.print_traceback(failed.error)
+            raise CommandFailed(str(failed), exit_codes.CONFIG) from None
+        except KeyboardInterrupt as interrupt:
+            debugging.print_traceback((runs.current and runs.current.exception) or interrupt)
+            _tell(f"interrupted; {_UNDONE}")
+            raise
+        if tried.ran.event not in ("waiting", "snoozed"):
+            debugging.print_traceback(tried.ran.exception, debug=post_mortem)
+        if not commit or tried.ran.status != "done":
+            raise _Undo
+        ctrl_c.ignore()  # from here on, nobody could say whether it has committed
+    return tried
+
+
+@contextmanager
+def _transaction(conn: Any) -> Iterator[Any]:
+    """Begin a transaction and yield its connection. In a Django project that is Django's, so the ORM is in it too."""
+    conf = sys.modules.get("django.conf")
+    if conf is not None and conf.settings.configured:
+        from supervisor.adapters import django
+
+        if (wrapper := django.connected_like(conn)) is not None:
+            with django.around_runs(wrapper.alias):
+                yield wrapper
+            return
+    with conn.transaction():
+        yield conn
+
+
+def _verdict(tried: Tried) -> tuple[int, str]:
+    """The exit code, and how the job has ended in words."""
+    from supervisor.inline.foreground import MOST_RUNS
+    from supervisor.runtime.formatting import first_line, length
+
+    ran, error = tried.ran, first_line(tried.ran.error, 1000)
+    if ran.status == "done" and ran.exception is not None:
+        return exit_codes.OK, f"is done: its transaction had ended it before it raised {type(ran.exception).__name__}"
+    if ran.status == "done":
+        return exit_codes.OK, "is done" + ("" if tried.value is None else f", and returned {_shown(tried.value)}")
+    if ran.reason in ("payload", "unknown_arguments"):
+        return exit_codes.USAGE, f"was not called: {error}"
+    if ran.event not in ("waiting", "snoozed", "unavailable"):
+        after = "it would be tried again" if ran.status == "queued" else f"it would be {ran.status}"
+        return exit_codes.FAILED, f"has failed ({after}): {error}"
+    if tried.runs == MOST_RUNS:
+        return exit_codes.UNFINISHED, f"has not ended in {MOST_RUNS} runs"
+    if ran.event == "unavailable":
+        return exit_codes.UNFINISHED, f"would wait for what it needs: {error}"
+    if ran.event == "snoozed" and not any(wait.error for wait in tried.waits):
+        return exit_codes.UNFINISHED, f"snoozes for {length(ran.due_in_s)}"
+    waits = []
+    for wait in tried.waits:
+        if wait.signal is not None:
+            waits.append(f"for the signal {wait.signal} (--signal {wait.signal}=JSON gives it)")
+        elif wait.left_s is not None:
+            after = f" after {first_line(wait.error)}" if wait.error else ""
+            waits.append(f"{length(wait.left_s)} in step {wait.name}{after} (--skip-waits goes on)")
+        else:
+            waits.append(f"in step {wait.name} for a job that it has not enqueued itself")
+    return exit_codes.UNFINISHED, f"would wait {', and '.join(waits)}"
+
+
+def _shown(value: object) -> str | None:
+    from supervisor.runtime.formatting import first_line
+    from supervisor.runtime.secrets import mask
+
+    return None if value is None else first_line(mask(repr(value)), 2000)
+
+
+def _tell(line: str) -> None:
+    """Print *line* after all that the handler has printed and logged."""
+    from supervisor.runtime import log
+    from supervisor.runtime.secrets import mask
+
+    sys.stdout.flush()
+    log.flush()
+    say(mask(line))
+
+
+@contextmanager
+def _stdout_to_stderr() -> Iterator[None]:
+    """Keep what the handler and its programs print out of the JSON document."""
+    sys.stdout.flush()
+    kept = os.dup(1)
+    os.dup2(2, 1)
+    try:
+        yield
+    finally:
+        sys.stdout.flush()
+        os.dup2(kept, 1)
+        os.close(kept)

@@ -1,0 +1,107 @@
+"""Prepares and resumes the one job of `supervisor try`, in a transaction that no service can see into.
+
+Always true: these statements change only that job and the jobs that it has enqueued for a gather.
+
+Elsewhere: claiming a job and storing the end of its run (testing.py); the caller (inline/foreground.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from supervisor.adapters.operation import Statement
+from supervisor.db.sending import send
+from supervisor.model.steps import PARENT_HEADER
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+# PostgreSQL 17 is the first to have transaction_timeout.
+_PATIENT: Final = """
+select set_config(s.name, '0', true) from pg_settings s
+ where s.name in ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')
+"""
+
+_WAITS: Final = """
+select s.name, s.signal, extract(epoch from s.until - clock_timestamp())::float8,
+       case when s.state = 'begun' then s.last_error end
+  from {schema}.step s
+ where s.job_id = %s and (s.state = 'waiting' or s.state = 'begun' and s.until is not null)
+ order by s.place
+"""
+
+# A member without the header was there before, under the same unique key.
+_OWN_MEMBERS: Final = """
+select j.id
+  from {schema}.step s
+  join {schema}.job j on j.id = any (s.jobs)
+ where s.job_id = %s and s.state = 'waiting' and j.headers ->> %s::text = s.job_id::text
+ order by j.id
+"""
+
+_HAND_SIGNAL: Final = """
+update {schema}.step s
+   set value = %s::text::json, ended_at = least(clock_timestamp(), s.until)
+ where s.job_id = %s and s.signal = %s and s.state = 'waiting' and s.value is null
+returning s.name
+"""
+
+_SKIP: Final = """
+update {schema}.step s
+   set until = greatest(clock_timestamp(), s.until - make_interval(secs => %s::float8))
+ where s.job_id = %s and s.state in ('waiting', 'begun') and s.until > clock_timestamp()
+"""
+
+
+class StepWait(NamedTuple):
+    """A step that keeps a job from going on.
+
+    Attributes:
+        signal: The signal that it waits for, if any.
+        left_s: Until its time is over; None if it has no limit.
+        error: Of a step that has failed, and pauses before its next try.
+    """
+
+    name: str
+    signal: str | None
+    left_s: float | None
+    error: str | None
+
+
+def be_patient() -> Operation[None]:
+    """Let this transaction last while somebody is at a breakpoint."""
+    yield Statement(_PATIENT)
+
+
+def set_kind(schema: str, job_id: int, kind: str) -> Operation[None]:
+    """Give the new job its kind."""
+    yield from send(schema, "update {schema}.job set kind = %s where id = %s", kind, job_id)
+
+
+def waits(schema: str, job_id: int) -> Operation[list[StepWait]]:
+    """The steps in which the job waits."""
+    return [StepWait(*row) for row in (yield from send(schema, _WAITS, job_id))]
+
+
+def own_members(schema: str, job_id: int) -> Operation[list[int]]:
+    """The jobs that the job has enqueued and waits for."""
+    return [row[0] for row in (yield from send(schema, _OWN_MEMBERS, job_id, PARENT_HEADER))]
+
+
+def hand_signal(schema: str, job_id: int, name: str, value: str) -> Operation[bool]:
+    """Give the signal to this job alone. False if the job has it already."""
+    return bool((yield from send(schema, _HAND_SIGNAL, value, job_id, name)))
+
+
+def skip(schema: str, job_id: int, seconds: float) -> Operation[None]:
+    """Let *seconds* pass for the steps of the job."""
+    yield from send(schema, _SKIP, seconds, job_id)
+
+
+def commit_problem() -> Operation[str | None]:
+    """The error that deferred constraints would raise at a commit. After one, the transaction is aborted."""
+    try:
+        yield Statement("set constraints all immediate")
+    except Exception as error:  # a trigger may raise any error, and Django wraps it
+        return f"{type(error).__name__}: {error}"
+    return None

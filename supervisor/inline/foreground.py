@@ -1,0 +1,189 @@
+"""Runs one new job in this process, for a person who watches or debugs it.
+
+    add --> claim --> handler --> done, or anything that would need another attempt: the end
+              ^          |
+              |        waits --> its gathered jobs run in the same way | a given signal | a short or skipped time
+              '------------------'
+
+Always true: everything happens in the caller's transaction, so no service sees the job. No other job runs or changes.
+The handler has no time limit, because a breakpoint may hold it.
+
+Elsewhere: one run (perform.py, due_jobs.py); the statements (db/queries/foreground.py); the transaction, the messages
+and Ctrl-C (cli/try_job.py).
+"""
+
+from __future__ import annotations
+
+import time
+import traceback
+from bdb import BdbQuit
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from supervisor import adapters
+from supervisor.adapters.base import SyncAdapter
+from supervisor.client.enqueueing import adding
+from supervisor.db.queries import foreground as foreground_sql
+from supervisor.db.queries import testing as testing_sql
+from supervisor.inline.due_jobs import Actions, Runs, carry_out
+from supervisor.inline.perform import Performance, Services
+from supervisor.model.hooks import Hooks, hooks
+from supervisor.model.new_job import NewJob
+from supervisor.runtime import log
+from supervisor.runtime.formatting import length
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.foreground import StepWait
+    from supervisor.inline.ran import Ran
+    from supervisor.model.claims import ClaimedJob
+    from supervisor.model.handler import Handler
+
+_UNDECLARED: Final = "supervisor try"
+LONGEST_WAIT_S: Final = 10.0
+MOST_RUNS: Final = 100
+"""Of one job. A job that polls or restarts may never end."""
+
+
+def quits_debugger(error: BaseException | None) -> bool:
+    """Whether *error* comes from `quit` at a breakpoint. Since Python 3.14 the debugger calls sys.exit for that."""
+    if isinstance(error, SystemExit):
+        *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
+        return frame.f_globals.get("__name__") == "pdb"
+    return isinstance(error, BdbQuit)
+
+
+class _RealServices(Services):
+    __slots__ = ()
+    stands_in = False
+
+
+class _Watched(Performance):
+    """A run with all hooks of a worker, and without a time limit."""
+
+    services = _RealServices
+
+    def timeout_of(self, handler: Handler[...]) -> None:
+        return None
+
+    def hooks_for(self, handler: Handler[...]) -> Hooks:
+        return hooks()
+
+
+@dataclass(frozen=True, slots=True)
+class Tried:
+    """The last run of a job: of the one that was asked for, or of a gathered one that keeps it from going on.
+
+    Attributes:
+        value: What the handler has returned.
+        waits: The steps in which it waits.
+        runs: How many runs the job has had.
+    """
+
+    ran: Ran
+    value: object
+    waits: list[StepWait]
+    runs: int
+
+
+class Foreground(Runs):
+    """Runs one job as far as it gets in one attempt.
+
+    Args:
+        signals: The signals that the job gets when it waits for them, with their values as they are stored.
+        skip_waits: Let the time of sleeps and time limits pass at once.
+        tell: Takes a line for the person.
+
+    Attributes:
+        current: The run whose handler was called last.
+    """
+
+    def __init__(
+        self, conn: object, schema: str, *, signals: Mapping[str, str], skip_waits: bool, tell: Callable[[str], None]
+    ) -> None:
+        super().__init__(conn, adapters.of(conn), schema)
+        self._signals = signals
+        self._skip_waits = skip_waits
+        self._tell = tell
+        self.current: Performance | None = None
+
+    def performance(self, job: ClaimedJob) -> Performance:
+        """The next run of *job*. What its handler logs names the job."""
+        self.current = _Watched(job, self.offers(job))
+        log.bind(self.current.run.log_fields)
+        return self.current
+
+    def ended(self, performance: Performance) -> None:
+        """Stop after Ctrl-C or the debugger's `quit`. Mention a run that a worker would have stopped."""
+        run = performance.run
+        log.bind(dict)
+        if run.stop_reason == "cancel" or quits_debugger(performance.exception):
+            raise KeyboardInterrupt
+        limit_s = run.job.timeout_s or (run.handler.timeout if run.handler else None)
+        if limit_s is not None and (took_s := run.ended - run.started) > limit_s:
+            self._tell(f"{run.job.kind} took {length(took_s)}: a worker would have stopped it after {limit_s:g} s")
+
+    def try_job(self, handler: Handler[...], payload: str) -> Tried:
+        """Add a job of *handler* and run it. The connection is a sync one."""
+        assert isinstance(self.adapter, SyncAdapter)
+        return cast("Tried", carry_out(self.adapter, self._trying(handler, payload)))
+
+    def _trying(self, handler: Handler[...], payload: str) -> Actions[Tried]:
+        yield foreground_sql.be_patient()
+        yield from self.start()
+        # Under its own kind it would get the keys that running services declare, and compete with real jobs for them.
+        options: dict[str, Any] = dict(handler.settled)
+        [added] = yield adding(self.adapter, self.schema, [NewJob(_UNDECLARED, payload, **options)])
+        yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
+        tried = yield from self._follow(added.id)
+        yield from self.end()
+        if tried.ran.status == "done" and (problem := (yield foreground_sql.commit_problem())):
+            failed = replace(
+                tried.ran, event="failed", status="queued", reason="error", error=f"at its commit, {problem}"
+            )
+            return replace(tried, ran=failed)
+        return tried
+
+    def _follow(self, job_id: int) -> Actions[Tried]:
+        """Run the job again after each wait that can end here."""
+        runs = 0
+        while True:
+            ran = yield from self.run((yield testing_sql.claim_now(self.schema, self.session, job_id)))
+            assert self.current is not None
+            runs += 1
+            waits: list[StepWait] = yield foreground_sql.waits(self.schema, job_id)
+            tried = Tried(ran, self.current.value, waits, runs)
+            pauses = ran.event == "snoozed" and any(wait.error for wait in waits)
+            if not (ran.event == "waiting" or pauses) or runs == MOST_RUNS:
+                return tried
+            members: list[int] = yield foreground_sql.own_members(self.schema, job_id)
+            for member in members:
+                of_member = yield from self._follow(member)
+                if of_member.ran.status == "queued":
+                    return of_member
+                error = f": {of_member.ran.error.splitlines()[0]}" if of_member.ran.error else ""
+                self._tell(f"the gathered job {member} ({of_member.ran.kind}) is {of_member.ran.status}{error}")
+            if waits and not members and not (yield from self._end_a_wait(job_id, waits)):
+                return tried
+
+    def _end_a_wait(self, job_id: int, waits: list[StepWait]) -> Actions[bool]:
+        """Whether one of *waits* could be ended."""
+        for wait in waits:
+            name = wait.signal or ""
+            if name in self._signals and (
+                yield foreground_sql.hand_signal(self.schema, job_id, name, self._signals[name])
+            ):
+                return True
+        timed = [(max(0.0, wait.left_s), wait) for wait in waits if wait.left_s is not None]
+        if not timed:
+            return False
+        left_s, first = min(timed, key=lambda pair: pair[0])
+        if left_s > LONGEST_WAIT_S and not self._skip_waits:
+            return False
+        if first.error:
+            self._tell(f"step {first.name} has failed, and is tried again: {first.error.splitlines()[0]}")
+        self._tell(f"{'skipping' if self._skip_waits else 'waiting'} {length(left_s)} in step {first.name}")
+        if not self._skip_waits:
+            time.sleep(left_s)
+        yield foreground_sql.skip(self.schema, job_id, left_s if self._skip_waits else 0.0)
+        return True
