@@ -94,7 +94,16 @@ def read(paths: Iterable[str], environ: Mapping[str, str]) -> tuple[dict[str, st
         overruled |= {name for name, value in of_file.items() if taken.get(_meaning(name), value) != value}
         replaced = set(map(_meaning, new))
         added = {name: value for name, value in added.items() if _meaning(name) not in replaced} | new
-    return added, sorted(overruled)
+    return {name: _encodable(value) for name, value in added.items()}, sorted(overruled)
+
+
+def _encodable(value: str) -> str:
+    """*value*, or its bytes in UTF-8 if the locale lacks one of its characters. A shell would pass on those too."""
+    try:
+        os.fsencode(value)
+    except UnicodeEncodeError:
+        return os.fsdecode(value.encode())
+    return value
 
 
 def _meaning(name: str) -> str:

@@ -388,8 +388,9 @@ class Fields(BaseSettings):
         None,
         says="off",
     )
-    log_format: Literal["auto", "console", "json"] = _setting(
-        "Format of the log: `console`, `json`, or `auto`, which is `console` on a terminal and `json` elsewhere.",
+    log_format: Literal["auto", "short", "console", "json"] = _setting(
+        "[Format of the log](logs.md): `short`, `console` (every event), `json`, or `auto`, which is `short` on a "
+        "terminal and `json` elsewhere.",
         "auto",
     )
     log_level: Literal["debug", "info", "warning", "error"] = _setting(

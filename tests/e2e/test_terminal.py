@@ -140,6 +140,15 @@ def test_an_unread_file_with_settings_is_mentioned(
     assert reasons == [f".env sets {content.partition('=')[0]}, but is not read: add --env-file .env"] * mentioned
 
 
+def test_a_file_is_read_in_an_ascii_locale_and_may_ask_for_the_short_log(tmp_path: Path, env: dict[str, str]) -> None:
+    (tmp_path / "a.env").write_text("SHOP_PASSWORD=Größe\nSUPERVISOR_LOG_FORMAT=short", encoding="utf-8")
+    command = [sys.executable, "-m", "supervisor", "try", "greet", "--env-file", "a.env"]
+    ascii_only = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    done = subprocess.run(command, cwd=tmp_path, env={**CLEAN, **env, **ascii_only}, capture_output=True, check=True)
+    assert done.stdout.decode() == "password: Größe\n"
+    assert b" job 1 greet: greeting" in done.stderr
+
+
 def test_a_missing_file_stops_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / ".env.txt").touch()
     assert run(["jobs", "list", "--env-file", str(tmp_path / ".env")], "supervisor") == exit_codes.CONFIG
