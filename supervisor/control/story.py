@@ -22,6 +22,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line, length
 
@@ -29,17 +30,7 @@ KEPT_ENTRIES: Final = 10  # the SQL function `noted` keeps as many
 _AT_ONCE_S: Final = 1.0
 _NEVER: Final = 9999  # the year of a run_at that stands for none
 
-_RUNS: Final = {
-    "failed": "attempt {attempt} failed",
-    "dead": "attempt {attempt} failed, and its handler reported that a retry cannot help",
-    "crashed": "its worker died during attempt {attempt}: counted as a crash, not as an attempt",
-    "suspect": "its worker died while it ran several jobs: not counted; the job runs alone next",
-    "interrupted": "attempt {attempt} was interrupted: not counted",
-    "unknown": "a worker could not run it and put it back",
-    "snoozed": "its handler asked to run it later: not counted",
-    "released": "put back before it started",
-    "unavailable": "something that it needs was away: not counted; it waited for that",
-}
+_RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
 _COMMANDS: Final = {
     "retried": "put back by an operator ({by}) after it was {status}: its counts start at 0 again",
     "cancelled": "cancelled by an operator ({by})",

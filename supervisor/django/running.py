@@ -27,6 +27,7 @@ from supervisor.model.handler import Handler, Job, handler, registry
 from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
+from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
     PlainContext = interface.TaskContext[..., Any]
@@ -107,9 +108,9 @@ def _decides(job: Job, error: BaseException) -> bool:
         return False
     handler = registry()[job.kind]
     outcome = judged(Outcome.from_exception(error), error, handler.retry_on, job.attempt)
-    if (outcome.event, outcome.reason) == ("failed", "error") and handler.needs.lacked("{}", error):
+    if (outcome.event, outcome.reason) == (JobEvent.FAILED, "error") and handler.needs.lacked("{}", error):
         return False
-    return outcome.event == "dead" or (outcome.event == "failed" and job.attempt >= job.max_attempts)
+    return outcome.event == JobEvent.DEAD or (outcome.event == JobEvent.FAILED and job.attempt >= job.max_attempts)
 
 
 def _done(result: TaskResult[..., Any], value: Any) -> TaskResult[..., Any]:

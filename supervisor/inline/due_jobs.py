@@ -31,6 +31,7 @@ from supervisor.model.claims import SettledJob
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import Outcome
 from supervisor.model.payload import check_name
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.result_writer import settlement_of
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from supervisor.worker.job_services import Offers
 
 _ABORTED: Final = Outcome(
-    "failed",
+    JobEvent.FAILED,
     "the handler returned and left the transaction aborted: it caught the error of a statement, but did not roll back "
     "to a savepoint. Its writes in this transaction were undone",
     None,
@@ -217,7 +218,7 @@ class Runs:
         if guarded:
             kept = yield testing_sql.unguard(self.adapter)
         run = performance.run
-        done = run.finished or (run.outcome is not None and run.outcome.event == "done")
+        done = run.finished or (run.outcome is not None and run.outcome.event == JobEvent.DONE)
         settled: SettledJob | None = None
         if done and kept:
             outcome = Outcome.done()
@@ -250,16 +251,16 @@ def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran
     reason = outcome.reason
     if settled.status == "done":
         reason = None
-    elif settled.status == "cancelled" and outcome.event != "expired":
+    elif settled.status == "cancelled" and outcome.event != JobEvent.EXPIRED:
         reason = "operator"
-    elif settled.status == "dead" and outcome.event == "failed":
+    elif settled.status == "dead" and outcome.event == JobEvent.FAILED:
         reason = "attempts"
     due = settled.due_in_s
     return Ran(
         id=job.id,
         kind=job.kind,
         attempt=job.attempt,
-        event=outcome.event,
+        event=outcome.event.value,
         status=settled.status,
         reason=reason,
         error=outcome.error,

@@ -53,6 +53,7 @@ from supervisor.errors import (
 )
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 
@@ -215,7 +216,7 @@ class Outcome:
     """How one run ended, ready to be written.
 
     Attributes:
-        event: An event word of the database's `settle` (SETTLE_EVENTS in model/transitions.py).
+        event: One of RUN_ENDS (transitions.py).
         error: A text for people, with several lines; None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
         reason: A word from a small fixed set: error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt,
@@ -226,7 +227,7 @@ class Outcome:
         need: What the job lacks, if the event is "unavailable" or "held".
     """
 
-    event: str
+    event: JobEvent
     error: str | None = None
     delay: float | None = None
     reason: str | None = None
@@ -246,7 +247,7 @@ class Outcome:
     @classmethod
     def held(cls, need: str) -> Outcome:
         """The job was not started, because what it needs is away."""
-        return cls("held", reason="need", need=need)
+        return cls(JobEvent.HELD, reason="need", need=need)
 
     @classmethod
     def kept(cls) -> Outcome:
@@ -256,19 +257,19 @@ class Outcome:
     @classmethod
     def failed(cls, exc: BaseException, delay: float | None = None) -> Outcome:
         """The handler raised *exc*. Its type, message and last frames are kept."""
-        return cls("failed", _error_text(exc), delay, "error")
+        return cls(JobEvent.FAILED, _error_text(exc), delay, "error")
 
     @classmethod
     def handled(cls, exc: BaseException, step: str) -> Outcome:
         """The handler has acted on the error of *step*, and then raised *exc*."""
         headline, _, rest = _error_text(exc).partition("\n")
         why = f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed"
-        return cls("dead", _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
+        return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
 
     @classmethod
     def timed_out(cls, seconds: float) -> Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
-        return cls("failed", f"timeout: still running after {seconds:g} s (the job's timeout)", None, "timeout")
+        return cls(JobEvent.FAILED, f"timeout: still running after {seconds:g} s (the job's timeout)", None, "timeout")
 
     @classmethod
     def from_exception(cls, exc: BaseException) -> Outcome:
@@ -280,26 +281,26 @@ class Outcome:
                 return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
-                return cls("failed", _headline(exc), delay, "retry")
+                return cls(JobEvent.FAILED, _headline(exc), delay, "retry")
             if isinstance(exc, Snooze):
-                return cls("snoozed", None, _seconds(exc.after), None)
+                return cls(JobEvent.SNOOZED, None, _seconds(exc.after), None)
             if isinstance(exc, Unavailable):
-                return cls("unavailable", _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
+                return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
             if isinstance(exc, Cancel):
-                return cls("dead", _headline(exc), None, "cancel")
+                return cls(JobEvent.DEAD, _headline(exc), None, "cancel")
             if isinstance(exc, UnknownArguments):
-                return cls("unknown", _headline(exc), None, "unknown_arguments")
+                return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_arguments")
             if isinstance(exc, CannotDecrypt) and not exc.damaged:
-                return cls("unknown", _headline(exc), None, "no_key")
+                return cls(JobEvent.UNKNOWN, _headline(exc), None, "no_key")
             if isinstance(exc, PayloadInvalid | CannotDecrypt):
-                return cls("dead", _headline(exc), None, "payload")
+                return cls(JobEvent.DEAD, _headline(exc), None, "payload")
             if isinstance(exc, InvalidResult):
-                return cls("dead", _headline(exc), None, "result")
+                return cls(JobEvent.DEAD, _headline(exc), None, "result")
             for kind, reason in _DEAD_BY:
                 if isinstance(exc, kind):
-                    return cls("dead", _headline(exc), None, reason)
+                    return cls(JobEvent.DEAD, _headline(exc), None, reason)
             if isinstance(exc, UnknownKind):
-                return cls("unknown", _headline(exc), None, "unknown_kind")
+                return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_kind")
         except BaseException as broken:
             return cls.failed(broken)
         return cls.failed(exc)
@@ -307,9 +308,9 @@ class Outcome:
 
 _DEAD_BY: Final = ((InDoubt, "in_doubt"), (InvalidStep, "step"), (SignalTimeout, "signal"), (JobsFailed, "jobs"))
 """Errors that another attempt cannot fix, each with the reason that is stored."""
-_DONE: Final = Outcome("done")
-_KEPT: Final = Outcome("done", reason="result")
-_EXPIRED: Final = Outcome("expired", reason="expired")
+_DONE: Final = Outcome(JobEvent.DONE)
+_KEPT: Final = Outcome(JobEvent.DONE, reason="result")
+_EXPIRED: Final = Outcome(JobEvent.EXPIRED, reason="expired")
 
 
 def need_name(name: str) -> str:

@@ -20,6 +20,7 @@ from typing import TypeAlias
 
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaves
 
 RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
@@ -45,13 +46,13 @@ def check_retry_on(given: object) -> RetryOn:
 
 def judged(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
     """Return *outcome*, the end of a run by *error*, as *rules* change it. Errors with a fixed outcome keep it."""
-    if outcome.event not in ("failed", "unavailable"):
+    if outcome.event not in (JobEvent.FAILED, JobEvent.UNAVAILABLE):
         return outcome
     waits = list(_waits(error, rules))
     if not waits:
         return outcome
     if None in waits:
-        return replace(outcome, event="dead", delay=None, reason="no_retry", need=None)
+        return replace(outcome, event=JobEvent.DEAD, delay=None, reason="no_retry", need=None)
     return replace(outcome, backoff=max(waits, key=lambda wait: _length(wait, attempt)))
 
 

@@ -1,4 +1,4 @@
-"""A job's states as data: which events can happen in which status, and what each event changes.
+"""A job's states as data: which events can happen in which status, and what each event changes and says.
 
     queued --claim--> running --done-----------------------------> done
       ^                  |------failed, snoozed, waiting, released, crashed,
@@ -21,7 +21,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor.errors import IllegalMove
 
@@ -85,54 +85,88 @@ class Move:
     reset: bool = False
 
 
-#: The events that a run may report to the database. Only the database knows a job's counts. So it decides itself when
-#: `failed` becomes `exhausted`, `crashed` `crashed_out`, `suspect` `suspect_out`, and `unknown` `unknown_out`.
-SETTLE_EVENTS: Final[frozenset[JobEvent]] = frozenset(
-    {
-        JobEvent.DONE,
-        JobEvent.FAILED,
-        JobEvent.DEAD,
-        JobEvent.SNOOZED,
-        JobEvent.WAITING,
-        JobEvent.RELEASED,
-        JobEvent.INTERRUPTED,
-        JobEvent.CRASHED,
-        JobEvent.SUSPECT,
-        JobEvent.UNKNOWN,
-        JobEvent.EXPIRED,
-        JobEvent.UNAVAILABLE,
-        JobEvent.HELD,
-    }
-)
+class RunEnd(NamedTuple):
+    """All that follows from one way in which a run can end.
+
+    Attributes:
+        move: What it does to the job.
+        story: How the story of a job tells it. None: it stores no entry.
+        log: The level and the name of its log line, if the job is queued again. None: the worker logs none.
+        dead_of: Why the job is dead if this end was its last chance. None: the run names the reason.
+        on_board: What a scoreboard notes instead, because it has no room for the details of this end.
+    """
+
+    move: Move
+    story: str | None = None
+    log: tuple[str, str] | None = None
+    dead_of: str | None = None
+    on_board: JobEvent | None = None
+
+
+# After an end of the handler that did not kill its worker, the job is no suspect.
+RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
+    JobEvent.DONE: RunEnd(Move(Status.DONE)),
+    JobEvent.FAILED: RunEnd(
+        Move(Status.QUEUED, suspect=False, later=True),
+        "attempt {attempt} failed",
+        ("warning", "job.failed"),
+        "attempts",
+    ),
+    JobEvent.DEAD: RunEnd(
+        Move(Status.DEAD), "attempt {attempt} failed, and its handler reported that a retry cannot help"
+    ),
+    JobEvent.SNOOZED: RunEnd(
+        Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
+        "its handler asked to run it later: not counted",
+        ("debug", "job.snoozed"),
+    ),
+    JobEvent.RELEASED: RunEnd(Move(Status.QUEUED, attempts=-1), "put back before it started"),
+    JobEvent.INTERRUPTED: RunEnd(
+        Move(Status.QUEUED, attempts=-1), "attempt {attempt} was interrupted: not counted", ("info", "job.interrupted")
+    ),
+    JobEvent.CRASHED: RunEnd(
+        Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
+        "its worker died during attempt {attempt}: counted as a crash, not as an attempt",
+    ),
+    JobEvent.SUSPECT: RunEnd(
+        Move(Status.QUEUED, attempts=-1, suspect=True),
+        "its worker died while it ran several jobs: not counted; the job runs alone next",
+    ),
+    JobEvent.UNKNOWN: RunEnd(
+        Move(Status.QUEUED, attempts=-1, later=True),
+        "a worker could not run it and put it back",
+        ("warning", "job.unknown_kind"),
+        "unknown_kind",
+    ),
+    # A job waits in a step that it has reached, so its failures before that no longer count.
+    JobEvent.WAITING: RunEnd(Move(Status.QUEUED, suspect=False, later=True, reset=True), log=("debug", "job.waiting")),
+    JobEvent.EXPIRED: RunEnd(Move(Status.CANCELLED, attempts=-1)),
+    JobEvent.UNAVAILABLE: RunEnd(
+        Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
+        "something that it needs was away: not counted; it waited for that",
+        ("info", "job.unavailable"),
+        "attempts",
+        on_board=JobEvent.INTERRUPTED,
+    ),
+    JobEvent.HELD: RunEnd(Move(Status.QUEUED, attempts=-1, later=True), on_board=JobEvent.RELEASED),
+}
+"""The events that a run may report to the database. Only the database knows a job's counts. So it decides itself when
+`failed` becomes `exhausted`, `crashed` `crashed_out`, `suspect` `suspect_out`, and `unknown` `unknown_out`."""
 
 TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
     {
         (Status.QUEUED, JobEvent.CLAIM): Move(Status.RUNNING, attempts=+1),
         (Status.QUEUED, JobEvent.CANCEL): Move(Status.CANCELLED),
         (Status.QUEUED, JobEvent.EXPIRED): Move(Status.CANCELLED),
-        (Status.RUNNING, JobEvent.DONE): Move(Status.DONE),
-        # The handler ended without killing its worker, so the job is not a suspect.
-        (Status.RUNNING, JobEvent.FAILED): Move(Status.QUEUED, suspect=False, later=True),
+        **{(Status.RUNNING, event): end.move for event, end in RUN_ENDS.items()},
         (Status.RUNNING, JobEvent.EXHAUSTED): Move(Status.DEAD),
-        (Status.RUNNING, JobEvent.DEAD): Move(Status.DEAD),
-        (Status.RUNNING, JobEvent.SNOOZED): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
-        # A job waits in a step that it has reached, so its failures before that no longer count.
-        (Status.RUNNING, JobEvent.WAITING): Move(Status.QUEUED, suspect=False, later=True, reset=True),
-        (Status.RUNNING, JobEvent.RELEASED): Move(Status.QUEUED, attempts=-1),
-        (Status.RUNNING, JobEvent.INTERRUPTED): Move(Status.QUEUED, attempts=-1),
-        (Status.RUNNING, JobEvent.CRASHED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
         (Status.RUNNING, JobEvent.CRASHED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
-        (Status.RUNNING, JobEvent.SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
         (Status.RUNNING, JobEvent.SUSPECT_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
         (Status.RUNNING, JobEvent.REAPED_SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),
         (Status.RUNNING, JobEvent.REAPED): Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),
         (Status.RUNNING, JobEvent.REAPED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
-        (Status.RUNNING, JobEvent.UNKNOWN): Move(Status.QUEUED, attempts=-1, later=True),
         (Status.RUNNING, JobEvent.UNKNOWN_OUT): Move(Status.DEAD, attempts=-1),
-        (Status.RUNNING, JobEvent.UNAVAILABLE): Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
-        (Status.RUNNING, JobEvent.HELD): Move(Status.QUEUED, attempts=-1, later=True),
         (Status.RUNNING, JobEvent.CANCEL): Move(Status.CANCELLED),
-        (Status.RUNNING, JobEvent.EXPIRED): Move(Status.CANCELLED, attempts=-1),
         (Status.DEAD, JobEvent.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
         (Status.CANCELLED, JobEvent.RETRY): Move(Status.QUEUED, suspect=False, reset=True),
     }

@@ -32,6 +32,7 @@ from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.inline.job_services import OnConnection
 from supervisor.model.handler import registry
+from supervisor.model.transitions import JobEvent
 from supervisor.rehearsal.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
 from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
 from supervisor.rehearsal.unseen import Watch
@@ -79,7 +80,7 @@ class _Rehearsals(Runs):
             return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {commits.problem}"}
         failure: str | None = yield testing_sql.failure_of(self.schema, job_id)
         paused: str | None = None
-        if ran.event in ("snoozed", "waiting"):
+        if ran.event in (JobEvent.SNOOZED, JobEvent.WAITING):
             paused = yield testing_sql.error_of_paused_step(self.schema, job_id)
             failure = None  # such a run leaves the job's earlier failure in place
         error = ran.error or paused
@@ -94,7 +95,7 @@ class _Rehearsals(Runs):
 
 def _end(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) -> str:
     """The word of ENDS for a run. *paused* says whether it has left a step that failed and is to be tried again."""
-    if ran.status == "done" or (ran.event == "waiting" and not paused):
+    if ran.status == "done" or (ran.event == JobEvent.WAITING and not paused):
         if outside_calls or file_changes or watch.refusals:
             return "partly"
         return "unknown" if watch.programs() else "done" if ran.status == "done" else "waits"
@@ -102,9 +103,9 @@ def _end(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) ->
         return "outside"
     if file_changes:
         return "files"
-    if ran.event == "snoozed" and not paused:
+    if ran.event == JobEvent.SNOOZED and not paused:
         return "snoozes"
-    return "lacks" if ran.event == "unavailable" else "fails"
+    return "lacks" if ran.event == JobEvent.UNAVAILABLE else "fails"
 
 
 def main() -> None:

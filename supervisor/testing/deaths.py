@@ -20,6 +20,7 @@ from supervisor.inline.due_jobs import Runs
 from supervisor.inline.job_services import OnConnection, on_connection
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import current_step
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable.call import CANCELLED
 
 if TYPE_CHECKING:
@@ -120,11 +121,11 @@ class MortalRuns(Runs):
         if run.job.id != self.job_id:
             return
         process, outcome = self._process, run.outcome
-        if not process.dead and not run.finished and outcome is not None and outcome.event != "waiting":
+        if not process.dead and not run.finished and outcome is not None and outcome.event != JobEvent.WAITING:
             with suppress(Died):
                 process.at("after the end of the handler, before that is stored")
         if process.dead:
-            run.outcome = Outcome("interrupted")
+            run.outcome = Outcome(JobEvent.INTERRUPTED)
 
 
 class _Mortal(OnConnection):

@@ -94,7 +94,7 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
     run = performance.run
     item = settlement_of(run, Backoff())
     outcome: Outcome = item.outcome
-    event, reason = JobEvent(outcome.event), outcome.reason
+    event, reason = outcome.event, outcome.reason
     wait: tuple[float, float] | None = None
     if cancel and event is not JobEvent.DONE:
         event, reason = JobEvent.CANCEL, "operator"
@@ -109,7 +109,7 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
         id=run.job.id,
         kind=run.job.kind,
         attempt=run.job.attempt,
-        event=outcome.event,
+        event=outcome.event.value,
         status=status.value,
         reason=None if status is Status.DONE else reason,
         error=outcome.error,
@@ -122,6 +122,6 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
 def _wait(outcome: Outcome, attempt: int, backoff: Backoff) -> tuple[float, float]:
     if outcome.delay is not None:
         return outcome.delay, outcome.delay
-    if outcome.event == "interrupted":
+    if outcome.event == JobEvent.INTERRUPTED:
         return 0.0, 0.0
-    return jitter_range(_UNKNOWN_S if outcome.event == "unknown" else backoff.upper(attempt))
+    return jitter_range(_UNKNOWN_S if outcome.event == JobEvent.UNKNOWN else backoff.upper(attempt))

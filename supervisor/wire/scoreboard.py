@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 from multiprocessing import context, reduction
 from typing import Any, Final
 
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
@@ -177,12 +178,12 @@ class Scoreboard:
     def return_(
         self,
         index: int,
-        event: str,
+        event: JobEvent,
         error: str | None = None,
         delay: float | None = None,
         reason: str | None = None,
     ) -> None:
-        """Note that the handler has ended with *event*, one of EVENTS. The database does not have the result yet."""
+        """Note that the handler has ended with *event*. The database does not have the result yet."""
         offset = HEADER + index * ENTRY
         word = offset >> 3
         sequence = self._sequence[index] + 2

@@ -52,27 +52,21 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from supervisor.model.transitions import RUN_ENDS, JobEvent
+
 MAGIC: Final = b"BRD1"
 HEADER: Final = 256
 ENTRY: Final = 320
 KIND_BYTES: Final = 48
 ERROR_BYTES: Final = 128
 FAULT: Final = 16 * 1024
-# The events that the SQL function `settle` takes. An entry stores the index; 0 means that there is no event yet.
-EVENTS: Final = (
-    "", "done", "failed", "dead", "snoozed", "released", "interrupted", "crashed", "suspect", "unknown", "waiting",
-    "expired",
-)  # fmt: skip
+EVENTS: Final = (None, *RUN_ENDS)  # an entry stores the index
 SUSPECT: Final = 1
 PROGRESSED: Final = 2
 FLAGS_AT: Final = 66
 NAMED: Final = 20  # the most job ids in one log line
 
-# An entry has no room for the name of a need. If the worker dies before that is stored, the job just goes back.
-EVENT_INDEX: Final = {event: index for index, event in enumerate(EVENTS)} | {
-    "unavailable": EVENTS.index("interrupted"),
-    "held": EVENTS.index("released"),
-}
+EVENT_INDEX: Final = {event: EVENTS.index(end.on_board or event) for event, end in RUN_ENDS.items()}
 TOP = struct.Struct("<4sI")
 CLAIM = struct.Struct("<qqQQQdBBBBH2x48s")  # from offset 16: all fields but sequence and phase
 START = struct.Struct("<QQ")  # from offset 40
@@ -117,7 +111,7 @@ class ScoreboardEntry:
     claimed_ns: int
     started_ns: int
     deadline_ns: int  # when the parent kills the worker if the job still runs
-    event: str  # "" until returned
+    event: JobEvent | None  # None until returned
     delay: float | None
     error: str | None  # cut at 128 bytes
     reason: str | None  # cut at 8 bytes
@@ -192,7 +186,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         claimed_ns=claimed,
         started_ns=started if phase >= Phase.STARTED else 0,
         deadline_ns=deadline if phase >= Phase.STARTED else 0,
-        event=EVENTS[event] if returned else "",
+        event=EVENTS[event] if returned else None,
         delay=delay if returned and math.isfinite(delay) else None,
         error=error[:error_length].decode("utf-8", "replace") if returned and error_length else None,
         reason=reason.rstrip(b"\0").decode("utf-8", "replace") or None if returned else None,

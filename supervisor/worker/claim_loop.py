@@ -28,6 +28,7 @@ from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
@@ -433,7 +434,7 @@ class ClaimLoop:
         for job in claimed:
             number = self._counts.queue_number(job.queue)
             run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
-            run.outcome = Outcome("released", reason="drain")
+            run.outcome = Outcome(JobEvent.RELEASED, reason="drain")
             self.returned(run)
 
     def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
@@ -441,7 +442,7 @@ class ClaimLoop:
         # than it could, its answer says when the next job is due.
         retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)
         self._should_claim = self._should_claim or retries or any(run.job.queue in self._limited for run in batch)
-        unknown = sum(run.outcome is not None and run.outcome.event == "unknown" for run in batch)
+        unknown = sum(run.outcome is not None and run.outcome.event == JobEvent.UNKNOWN for run in batch)
         self._unknown_flood = self._unknown_flood or unknown >= max(_FLOOD, len(batch) // 2)
 
     async def _put_back_unknown(self) -> None:

@@ -39,6 +39,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
@@ -60,7 +61,7 @@ _LEASE_RECHECK_S = 0.05
 _FOR_EVER_S = 366 * 86400.0
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
-_UNKNOWN_END = Outcome("failed", "the handler ended, but no memory was left to record how", None, "error")
+_UNKNOWN_END = Outcome(JobEvent.FAILED, "the handler ended, but no memory was left to record how", None, "error")
 
 log = get_logger("worker")
 
@@ -199,7 +200,7 @@ class Executor:
             return
         excess = len(self._backlog) - self._capacity.keeps(len(self._backlog))
         for run in [self._backlog.pop() for _ in range(excess)]:
-            self._end(run, Outcome("released", reason="stuck"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="stuck"))
 
     def held(self) -> list[Run]:
         """All runs whose handlers have not returned, started or not."""
@@ -225,7 +226,7 @@ class Executor:
         ]
         if claim_sent < self._board.void_until:
             for run in runs:
-                self._end(run, Outcome("released", reason="withdrawn"))
+                self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
             return
         if limited:
             self._backlog.extendleft(run for run in reversed(runs) if run.job.queue in limited)
@@ -233,7 +234,7 @@ class Executor:
         self._backlog.extend(runs)
         if self._alone:  # the claim was sent just before the executor was reserved for suspects
             for run in self.empty_backlog():
-                self._end(run, Outcome("released", reason="isolation"))
+                self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         self.fill()
 
     def fill(self) -> None:
@@ -261,7 +262,7 @@ class Executor:
         """Start no more ordinary jobs, release the backlog, and wait until nothing runs; False after *patience_s*."""
         self._alone = True
         for run in self.empty_backlog():
-            self._end(run, Outcome("released", reason="isolation"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         return await self._until_idle(patience_s)
 
     def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
@@ -269,9 +270,9 @@ class Executor:
         number = self._counts.queue_number(job.queue)
         run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=number))
         if claim_sent < self._board.void_until:
-            self._end(run, Outcome("released", reason="withdrawn"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
         elif self._stopped or not self._alone or self._resumes is not None or time.monotonic() >= self._lease_until():
-            self._end(run, Outcome("released", reason="isolation"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         else:
             self._try_start(run)
 
@@ -312,7 +313,7 @@ class Executor:
         elif isinstance(error, _Withdrawn):
             self._leave_slot(run)
             run.started = 0.0
-            self._end(run, Outcome("released", reason="withdrawn"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
         elif isinstance(error, NoThread | MemoryError):
             self._starved(run, error)
         else:
@@ -338,7 +339,7 @@ class Executor:
         if self._resumes is None:
             self._resumes = self._loop.call_later(_STARVED_FOR_S, self._resume_starting)
         for one in (*together, *self.empty_backlog()):
-            self._end(one, Outcome("released", reason="starved"))
+            self._end(one, Outcome(JobEvent.RELEASED, reason="starved"))
         metrics().errors.labels("start").inc()
         self._repeats.tell(
             log.error,
@@ -543,7 +544,7 @@ class Executor:
         if paused:
             self._backlog = deque(run for run in self._backlog if run.job.queue != queue)
             for run in paused:
-                self._end(run, Outcome("released", reason="paused"))
+                self._end(run, Outcome(JobEvent.RELEASED, reason="paused"))
 
     def cancel(self, job_id: int, token: int) -> Run | None:
         """Tell this run to stop, or release it if it has not started.
@@ -557,7 +558,7 @@ class Executor:
         for run in self._backlog:
             if run.key == (job_id, token):
                 self._backlog.remove(run)
-                self._end(run, Outcome("released", reason="cancel"))
+                self._end(run, Outcome(JobEvent.RELEASED, reason="cancel"))
                 return run
         return None
 
@@ -565,7 +566,7 @@ class Executor:
         """Start no more jobs, and release the waiting ones."""
         self._stopped = True
         for run in self.empty_backlog():
-            self._end(run, Outcome("released", reason="drain"))
+            self._end(run, Outcome(JobEvent.RELEASED, reason="drain"))
 
     def forget(self, runs: list[Run]) -> None:
         """Drop the waiting and stop the running jobs of *runs*, whose leases are lost."""

@@ -35,6 +35,7 @@ from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
 from supervisor.model.steps import is_wait
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.durable.stand_ins import NotKept, probing
@@ -208,7 +209,7 @@ def check_begun(handler: Handler[...], value: object) -> None:
 
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
     """What the error hooks get for a run that raised *error*. None if the attempt has not failed."""
-    if outcome.event not in ("failed", "dead") or outcome.reason == "retry" or run.finished:
+    if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason == "retry" or run.finished:
         return None
     if run.stop_reason == "timeout":
         late = TimeoutError(outcome.error).with_traceback(error.__traceback__)
@@ -225,11 +226,11 @@ def judge(run: Run, error: BaseException) -> Outcome:
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
         return _lacking(run, _by_class(run, Outcome.timed_out(timeout or 0.0), TimeoutError()), TimeoutError())
     if run.stop_reason == "drain":
-        return Outcome("interrupted", "interrupted: its worker had to stop", reason="interrupted")
+        return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
     if isinstance(error, LeaseLost):
         # Its transaction is rolled back. If only the session has moved, this worker still holds the job and releases
         # it.
-        return Outcome("interrupted", reason="lease_lost")
+        return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
     if run.calls is None:
         return _lacking(run, _by_class(run, Outcome.from_exception(error), error), error)
     return _of_durable(run, error)
@@ -241,17 +242,17 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
         outcome = Outcome.from_exception(error)
         with suppress(NotKept):
             outcome = _lacking(run, _by_class(run, outcome, error), error)
-    if run.handled is None or outcome.event == "dead":
+    if run.handled is None or outcome.event == JobEvent.DEAD:
         return outcome
     return Outcome.handled(error, run.handled)
 
 
 def _lacking(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Return *outcome*, or that the job lacks the one thing that its handler needs, if *error* says so."""
-    if outcome.event != "failed" or outcome.reason == "retry" or run.handler is None:
+    if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
         return outcome
     name = run.handler.needs.lacked(run.job.payload, error)
-    return outcome if name is None else replace(outcome, event="unavailable", reason="need", need=name)
+    return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
 
 
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

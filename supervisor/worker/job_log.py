@@ -25,21 +25,12 @@ import time
 from typing import Final
 
 from supervisor.model.claims import SettledJob
+from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short, keeps_up
 from supervisor.worker.run import Run
 
 _EVERY_S: Final = 1.0
 _MOST_SHOWN: Final = 1000  # lines of one worker in a second, in the format `short`
-_AGAIN: Final = {
-    "failed": ("warning", "job.failed"),
-    "interrupted": ("info", "job.interrupted"),
-    "snoozed": ("debug", "job.snoozed"),
-    "waiting": ("debug", "job.waiting"),
-    "unavailable": ("info", "job.unavailable"),
-    "unknown": ("warning", "job.unknown_kind"),
-}
-# Without a reason of their own:
-_DEAD_OF: Final = {"failed": "attempts", "unavailable": "attempts", "unknown": "unknown_kind"}
 _EXPIRED: Final = ("warning", "job.expired")
 _NO_KEY: Final = ("error", "job.no_key")
 _OVER: Final = {"dead": ("error", "job.dead"), "cancelled": ("info", "job.cancelled")}
@@ -63,10 +54,10 @@ class JobLog:
         outcome = run.outcome
         if outcome is None:
             return
-        over = _EXPIRED if outcome.event == "expired" else _OVER.get(answer.status)
+        over = _EXPIRED if outcome.event == JobEvent.EXPIRED else _OVER.get(answer.status)
         if over is None and outcome.reason == "no_key":
             over = _NO_KEY
-        level, event = over or _AGAIN.get(outcome.event) or ("", "")
+        level, event = over or RUN_ENDS[outcome.event].log or ("", "")
         if not event or (level == "debug" and not self.each):
             return
         level = "info" if level == "debug" and not self._debug else level
@@ -79,7 +70,8 @@ class JobLog:
         if outcome.error:
             facts["error"] = outcome.error.partition("\n")[0]
         if answer.status == "dead":
-            facts["reason"] = "no_key" if outcome.reason == "no_key" else _DEAD_OF.get(outcome.event, outcome.reason)
+            dead_of = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_of
+            facts["reason"] = dead_of or outcome.reason
         elif answer.status == "queued" and answer.due_in_s is not None:
             facts["retry_in_s"] = round(max(0.0, answer.due_in_s), 3)
         if suppressed:

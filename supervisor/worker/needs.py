@@ -24,6 +24,7 @@ from supervisor.db.schema.constants import NEED_HEADER
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
 from supervisor.worker.step_calls import BETWEEN_STEPS
@@ -65,17 +66,17 @@ class KnownNeeds:
         outcome, calls, kind = run.outcome, run.calls, run.job.kind
         if outcome is None or run.handler is None:
             return
-        if outcome.event == "unavailable" and outcome.need is not None:
+        if outcome.event == JobEvent.UNAVAILABLE and outcome.need is not None:
             site = BETWEEN_STEPS if calls is None else calls.lacked_at(run.deadline)
             self._note(Evidence(outcome.need, "lacked", kind, site), run.started)
             self._not_before = 0.0  # until this is known, successes at the site do not count
         self._note_steps(run)
-        if outcome.event not in ("done", "waiting"):
+        if outcome.event not in (JobEvent.DONE, JobEvent.WAITING):
             return
         for name in self._known_of(run):
             if calls is None:
                 self._note(Evidence(name, "run"), run.started)
-            elif outcome.event == "waiting":
+            elif outcome.event == JobEvent.WAITING:
                 if NEED_HEADER in run.job.headers:
                     self._note(Evidence(name, "waits", kind, BETWEEN_STEPS, run.job.id), run.started)
             else:

@@ -33,6 +33,7 @@ from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
 from supervisor.model.claims import SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
@@ -126,7 +127,7 @@ class ResultWriter:
         if run.started:
             self.jobs_done += 1
         if run.lost or run.finished:
-            if run.finished and outcome.event != "done":
+            if run.finished and outcome.event != JobEvent.DONE:
                 log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
             if run.still_owes:
                 self._with_result.append(run)
@@ -151,7 +152,7 @@ class ResultWriter:
             self._line_up(run, outcome)
 
     def _line_up(self, run: Run, outcome: Outcome) -> None:
-        if outcome.event == "done":
+        if outcome.event == JobEvent.DONE:
             (self._done if run.result is None else self._with_result).append(run)
         else:
             self._other.append(run)
@@ -175,7 +176,7 @@ class ResultWriter:
             return False
         again, self._aside = self._aside, []
         for run in again:
-            self._line_up(run, run.outcome or Outcome("released"))
+            self._line_up(run, run.outcome or Outcome(JobEvent.RELEASED))
         return True
 
     def log_suppressed(self, *, all_: bool = False) -> None:
@@ -202,7 +203,7 @@ class ResultWriter:
         gone = set(map(id, batch))
         self._spent = [run for run in self._spent if id(run) not in gone]
         for run in batch:
-            self._line_up(run, run.outcome or Outcome("released"))
+            self._line_up(run, run.outcome or Outcome(JobEvent.RELEASED))
 
     # ---- successes without a result, acknowledged with the next claim
 
@@ -304,7 +305,7 @@ class ResultWriter:
         run = batch[0]
         log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
         text = f"the database could not store the handler's result ({error.sqlstate})"
-        run.outcome, run.result = Outcome("dead", text, reason="result"), None
+        run.outcome, run.result = Outcome(JobEvent.DEAD, text, reason="result"), None
         self._with_result.remove(run)
         self._other.append(run)
 
@@ -403,7 +404,8 @@ class ResultWriter:
         """Ask the database which results in doubt were stored. The other runs lost their leases."""
         doubtful = list(self._doubtful)
         runs = [
-            (run.job.id, run.job.token, run.outcome is not None and run.outcome.event == "done") for run in doubtful
+            (run.job.id, run.job.token, run.outcome is not None and run.outcome.event == JobEvent.DONE)
+            for run in doubtful
         ]
         lost = await self._link.call(lambda conn: worker_sql.overtaken(conn, self._schema, runs))
         del self._doubtful[: len(doubtful)]
@@ -464,15 +466,15 @@ def _answered(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run
 def settlement_of(run: Run, default: Backoff) -> Settlement:
     """The end of *run* as `settle` takes it, with the backoff of its error or its handler, or *default* if they have
     none."""
-    outcome = run.outcome or Outcome("released")
+    outcome = run.outcome or Outcome(JobEvent.RELEASED)
     backoff: Any = outcome.backoff or (run.handler.backoff if run.handler is not None else None)
-    if outcome.event == "failed" and outcome.delay is None and callable(backoff):
+    if outcome.event == JobEvent.FAILED and outcome.delay is None and callable(backoff):
         delay, problem = evaluate(backoff, run.job.attempt)
         if problem is not None:
             log.warning("backoff.ignored", kind=run.job.kind, job_id=run.job.id, reason=problem)
         outcome = replace(outcome, delay=delay)
     chosen = backoff if isinstance(backoff, Backoff) else default
-    if outcome.event == "unavailable" and callable(backoff):  # the database decides whether it counts as a failure
+    if outcome.event == JobEvent.UNAVAILABLE and callable(backoff):  # the database may count it as a failure
         delay, _ = evaluate(backoff, run.job.attempt)
         chosen = default if delay is None else Backoff(delay, delay)
     return Settlement(run.job.id, run.job.token, outcome, chosen.base, chosen.cap)

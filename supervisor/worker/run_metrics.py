@@ -24,6 +24,7 @@ from typing import Final
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
 from supervisor.metrics.counters import BATCH_SIZES, RUN_SECONDS, TRIP_SECONDS, WAIT_SECONDS
 from supervisor.model.steps import STEP_KINDS
+from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
@@ -118,11 +119,11 @@ class RunMetrics:
     def stored(self, run: Run, status: str, at: float) -> None:
         """Record the end of *run*, which the database has stored. Its job is now *status*; *at* is monotonic."""
         job, outcome = run.job, run.outcome
-        event = outcome.event if outcome is not None else "released"
+        event = outcome.event if outcome is not None else JobEvent.RELEASED
         if run.started or status != "queued":
-            self._jobs.inc((job.queue, job.kind, event if status == "queued" or event == "expired" else status))
+            self._jobs.inc((job.queue, job.kind, event if status == "queued" or event == JobEvent.EXPIRED else status))
             self._counted += 1
-            if event == "failed" and status == "queued":
+            if event == JobEvent.FAILED and status == "queued":
                 # `show_zeros` created this series only for the handler's own queue, and the job may be in another.
                 self._jobs.inc((job.queue, job.kind, "dead"), 0)
         if run.started:

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.client import tracing
 from supervisor.model.outcome import Outcome, is_failure
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, add_source, get_logger
 from supervisor.runtime.package import extra_command
 from supervisor.runtime.version import VERSION
@@ -270,8 +271,8 @@ class _RunSpan(RunSpan):
         from opentelemetry.trace import StatusCode
 
         try:
-            self._span.set_attribute(tracing.OUTCOME, outcome.event)
-            if outcome.event in ("failed", "dead"):
+            self._span.set_attribute(tracing.OUTCOME, outcome.event.value)
+            if outcome.event in (JobEvent.FAILED, JobEvent.DEAD):
                 own = outcome.reason not in (None, "error")
                 self._span.set_attribute(tracing.ERROR_TYPE, str(outcome.reason if own else self._error or "error"))
                 self._span.set_status(StatusCode.ERROR)

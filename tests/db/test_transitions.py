@@ -19,7 +19,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from supervisor.model.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
+from supervisor.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import (
@@ -157,10 +157,10 @@ def test_the_database_makes_the_move_that_the_table_says(db: Database, status: S
 
 
 def test_the_table_knows_every_event_that_a_run_may_report() -> None:
-    assert {event for status, event in TRANSITIONS if status is Status.RUNNING} >= SETTLE_EVENTS
+    assert {event for status, event in TRANSITIONS if status is Status.RUNNING} >= set(RUN_ENDS)
 
 
-@pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
+@pytest.mark.parametrize("event", sorted(RUN_ENDS))
 def test_a_run_that_was_cancelled_never_goes_back_to_the_queue(db: Database, event: JobEvent) -> None:
     """An operator's cancel holds whatever the run reports; a run that succeeded is done."""
     job_id, holder, held = make(db, Status.RUNNING, event)
@@ -184,7 +184,7 @@ def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Datab
     assert stored(db, job_id)["status"] == "cancelled"
 
 
-@pytest.mark.parametrize("event", sorted(SETTLE_EVENTS))
+@pytest.mark.parametrize("event", sorted(RUN_ENDS))
 def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: JobEvent) -> None:
     """A result counts once: neither an earlier run of the job nor another worker may write it (B14)."""
     job_id, holder, held = make(db, Status.RUNNING, event)
@@ -256,7 +256,7 @@ class Model:
 
 
 JOBS, WORKERS = 4, 2
-REPORTS = sorted(SETTLE_EVENTS - {JobEvent.DONE})
+REPORTS = sorted(set(RUN_ENDS) - {JobEvent.DONE})
 
 
 class Life(RuleBasedStateMachine):
@@ -346,7 +346,7 @@ class Life(RuleBasedStateMachine):
             again = holder.ack(*held)
             assert (again.acked, sorted(again.lost)) == (0, sorted(running))
 
-    @rule(event=st.sampled_from(sorted(SETTLE_EVENTS)), data=st.data())
+    @rule(event=st.sampled_from(sorted(RUN_ENDS)), data=st.data())
     def zombie(self, event: JobEvent, data: st.DataObject) -> None:
         """An earlier run, or a run under another's session, reports: nothing may change (see `agrees`)."""
         old = [held for model in self.jobs.values() for held in model.old]

@@ -10,7 +10,9 @@ from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, Score
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")
 
 
-def entry(job_id: int, phase: Phase, *, event: str = "", killed: bool = False, **rest: object) -> ScoreboardEntry:
+def entry(
+    job_id: int, phase: Phase, *, event: str | None = None, killed: bool = False, **rest: object
+) -> ScoreboardEntry:
     facts: dict[str, object] = {
         "index": job_id,
         "job_id": job_id,

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from supervisor import Cancel, Retry, Snooze
 from supervisor.errors import PayloadInvalid, UnknownArguments, UnknownKind
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
-from supervisor.model.transitions import SETTLE_EVENTS
+from supervisor.model.transitions import RUN_ENDS
 
 
 def caught(exc: BaseException) -> BaseException:
@@ -44,7 +44,7 @@ def caught(exc: BaseException) -> BaseException:
 def test_each_ending_is_one_event(exc: BaseException, event: str, delay: float | None, reason: str | None) -> None:
     outcome = Outcome.from_exception(caught(exc))
     assert (outcome.event, outcome.delay, outcome.reason) == (event, delay, reason)
-    assert outcome.event in SETTLE_EVENTS
+    assert outcome.event in RUN_ENDS
 
 
 def test_done_and_timeout() -> None:

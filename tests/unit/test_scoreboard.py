@@ -15,7 +15,7 @@ import pytest
 
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
-from supervisor.wire.scoreboard_layout import ENTRY, EVENTS, FAULT, HEADER
+from supervisor.wire.scoreboard_layout import ENTRY, EVENT_INDEX, EVENTS, FAULT, HEADER
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
@@ -32,7 +32,7 @@ def test_the_life_of_a_job_on_the_board(board: Scoreboard) -> None:
     index = board.claim(41, 7, "email.welcome", suspect=True)
     [entry] = board.read().entries
     assert (entry.index, entry.job_id, entry.token, entry.kind) == (index, 41, 7, "email.welcome")
-    assert (entry.phase, entry.suspect, entry.event, entry.torn) == (Phase.CLAIMED, True, "", False)
+    assert (entry.phase, entry.suspect, entry.event, entry.torn) == (Phase.CLAIMED, True, None, False)
     assert before <= entry.claimed_ns <= time.monotonic_ns()
     assert entry.started_ns == entry.deadline_ns == 0
 
@@ -60,7 +60,7 @@ def test_an_entry_keeps_nothing_of_the_job_before(board: Scoreboard) -> None:
     assert again == first
     board.start(again)
     [entry] = board.read().entries
-    assert (entry.kind, entry.suspect, entry.deadline_ns, entry.event, entry.error) == ("b", False, 0, "", None)
+    assert (entry.kind, entry.suspect, entry.deadline_ns, entry.event, entry.error) == ("b", False, 0, None, None)
     board.return_(again, "done")
     [entry] = board.read().entries
     assert (entry.event, entry.error, entry.delay, entry.reason) == ("done", None, None, None)
@@ -76,7 +76,7 @@ def test_long_texts_are_cut_between_characters(board: Scoreboard) -> None:
 
 
 def test_events_are_the_words_that_settle_a_run() -> None:
-    assert set(EVENTS[1:]) == {
+    assert {EVENTS[index] for index in EVENT_INDEX.values()} == {
         "done", "failed", "dead", "snoozed", "waiting", "released", "interrupted", "crashed", "suspect", "unknown",
         "expired",
     }  # fmt: skip
@@ -251,7 +251,7 @@ def test_a_torn_entry_reads_as_the_earlier_phase(board: Scoreboard) -> None:
     board._phases[index] = Phase.STARTED
     board._bytes[offset + 64] = EVENTS.index("done")  # the first part of return_
     [entry] = board.read().entries
-    assert (entry.phase, entry.torn, entry.event) == (Phase.STARTED, True, "")
+    assert (entry.phase, entry.torn, entry.event) == (Phase.STARTED, True, None)
     board._phases[index] = Phase.FREE  # claimed half way: not there yet
     assert board.read().entries == []
 

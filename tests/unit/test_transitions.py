@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor.errors import IllegalMove
-from supervisor.model.transitions import SETTLE_EVENTS, TRANSITIONS, JobEvent, Status, apply
+from supervisor.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
 
 STARTS = [pair for pair in product(Status, JobEvent) if pair in TRANSITIONS]
 
@@ -30,7 +30,7 @@ def test_a_done_job_takes_no_event() -> None:
 
 def test_every_event_is_used_and_every_word_a_run_reports_is_a_move_of_running() -> None:
     assert {event for _, event in TRANSITIONS} == set(JobEvent)
-    assert all((Status.RUNNING, event) in TRANSITIONS for event in SETTLE_EVENTS)
+    assert all((Status.RUNNING, event) in TRANSITIONS for event in RUN_ENDS)
 
 
 def test_no_move_counts_a_failure_and_a_crash_at_once() -> None:

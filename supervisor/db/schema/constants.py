@@ -9,6 +9,7 @@ from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.steps import MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
+from supervisor.model.transitions import RUN_ENDS, JobEvent
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -70,6 +71,7 @@ PLACEHOLDERS: Final = {
     "max_depth": str(MAX_DEPTH),
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
+    "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
     **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},

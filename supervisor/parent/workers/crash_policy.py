@@ -34,6 +34,7 @@ from dataclasses import dataclass
 
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
 
@@ -63,26 +64,26 @@ def judge(board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: floa
 
 
 def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Death) -> Outcome:
-    if entry.phase is Phase.RETURNED and entry.event == "done" and entry.reason == "result":
-        return Outcome("released", reason="result_lost")
-    if entry.phase is Phase.RETURNED:
+    if entry.event == JobEvent.DONE and entry.reason == "result":
+        return Outcome(JobEvent.RELEASED, reason="result_lost")
+    if entry.event is not None:
         return Outcome(entry.event, entry.error, entry.delay, entry.reason)
     if entry.phase is not Phase.STARTED:
-        return Outcome("released", reason="neighbour_died")
+        return Outcome(JobEvent.RELEASED, reason="neighbour_died")
     if entry.cancelled:
-        return Outcome("interrupted", f"cancelled: did not stop in time; {death.why}", reason="cancel")
+        return Outcome(JobEvent.INTERRUPTED, f"cancelled: did not stop in time; {death.why}", reason="cancel")
     if entry.killed:
-        return Outcome("failed", f"timeout: did not stop in time; {death.why}", None, "timeout")
+        return Outcome(JobEvent.FAILED, f"timeout: did not stop in time; {death.why}", None, "timeout")
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
-        return Outcome("suspect", f"its worker failed while running it: {death.why}", None, "suspect")
+        return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     if death.caused not in (None, "fault"):
-        return Outcome("interrupted", f"interrupted ({death.caused}): {death.why}", reason="interrupted")
+        return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason="interrupted")
     if len(started) == 1:
         trace = f"\n{death.trace}" if death.trace else ""
         delay = 0.0 if entry.progressed else None
-        return Outcome("crashed", f"its worker died while running it: {death.why}{trace}", delay, "crash")
+        return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
     others = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
-    event, reason = ("interrupted", "progress") if entry.progressed else ("suspect", "suspect")
+    event, reason = (JobEvent.INTERRUPTED, "progress") if entry.progressed else (JobEvent.SUSPECT, "suspect")
     return Outcome(event, f"its worker died while running it and jobs {others}: {death.why}", None, reason)
 
 
@@ -115,7 +116,7 @@ def uncounted(
             continue
         status = became.get(entry.job_id)
         if status is None:
-            if live and entry.phase is Phase.RETURNED and entry.started_ns:
+            if live and entry.event is not None and entry.started_ns:
                 stored.append((entry, entry.event))
         elif status != "queued":
             ended.append((entry, status))
@@ -128,4 +129,4 @@ def uncounted(
 
 def culprit(settlements: list[Settlement]) -> int | None:
     """Return the job that is charged for the death, or None if no job is."""
-    return next((item.id for item in settlements if item.outcome.event == "crashed"), None)
+    return next((item.id for item in settlements if item.outcome.event == JobEvent.CRASHED), None)

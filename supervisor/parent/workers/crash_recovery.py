@@ -123,7 +123,7 @@ class CrashRecovery:
                     applied=len(moved),
                     charged_job=culprit(applied),
                     took_ms=round((time.monotonic() - started) * 1000, 1),
-                    **Counter(verdict.outcome.event for verdict in applied),
+                    **Counter(str(verdict.outcome.event) for verdict in applied),
                 )
         finally:
             self._under_way -= 1

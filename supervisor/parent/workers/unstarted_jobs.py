@@ -25,6 +25,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.metrics import metrics
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.worker_process import WorkerProcess
@@ -36,7 +37,7 @@ from supervisor.worker.result_writer import keep_level
 
 _AGAIN_S: Final = 0.5
 _GONE: Final = (ProcessState.KILLED, ProcessState.EXITED)
-_RELEASED: Final = Outcome("released", reason="blocked")
+_RELEASED: Final = Outcome(JobEvent.RELEASED, reason="blocked")
 
 log = get_logger("parent")
 

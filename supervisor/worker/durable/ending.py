@@ -23,6 +23,7 @@ from supervisor.db.connections.committed_step import AlreadyCommitted
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, is_failure
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.branches import upwards
@@ -121,7 +122,7 @@ async def _restart(steps: WorkerSteps) -> BaseException:
         await steps.offers.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
     except BaseException as error:
         return error
-    run.leaves = Outcome("waiting")
+    run.leaves = Outcome(JobEvent.WAITING)
     return Afresh()
 
 

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable.call import Unsure
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
     from supervisor.worker.durable.conductor import Conductor
 
-_AT_ONCE: Final = Outcome("snoozed", None, 0.0)
+_AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
 
 
 class Closed(Waiting):

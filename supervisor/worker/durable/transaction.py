@@ -25,6 +25,7 @@ from supervisor.errors import InvalidStep, LeaseLost
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
@@ -172,7 +173,7 @@ class WorkerStepTransaction(HandlerTransaction):
         self._steps.calls.ended(call.name, None, self._began, error)
         if self._accepted and error is not None and (sqlstate(error) or "08")[:2] in ("08", "57"):
             if isinstance(error, asyncio.CancelledError):
-                conductor.halt(Waiting(), Outcome("snoozed", None, 0.0))
+                conductor.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
             yield conductor.stop_at(call, error)
         elif isinstance(error, LeaseLost | InvalidStep | InDoubt) or (isinstance(error, Exception) and not entered):
             yield conductor.stop_at(call, error)

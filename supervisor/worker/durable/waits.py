@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.db.queries.steps import Wait, WaitAnswer
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable import children
 from supervisor.worker.durable.call import Call, Timer
 
@@ -165,7 +166,7 @@ class Waits:
         timed = [*self.paused] if self.open else [*self.paused, *self.timers]
         seconds = min([back_in_s, *(call.due - time.monotonic() for call in timed)])
         delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
-        return Outcome("waiting" if self.open else "snoozed", None, delay)
+        return Outcome(JobEvent.WAITING if self.open else JobEvent.SNOOZED, None, delay)
 
 
 def _wait(call: Call) -> Wait:

@@ -66,8 +66,7 @@ $fn$;
 -- a test compares the two. hold_jobs (049_needs.sql) is a faster form of one event.
 --
 -- Params   p_job: the row. The caller has locked it and has checked that it may change it.
---          p_event: failed, dead, snoozed, waiting (in a step), released, interrupted, crashed, suspect, unknown, expired,
---          unavailable (it lacks a need), held (not started, because a need is closed). A queued job can only expire.
+--          p_event: one of RUN_ENDS there, but not done. A queued job can only expire.
 --          p_error: a text that is stored with the job. p_reason: why it is dead, or the name of the need that it lacks.
 --          p_delay_s: a given delay, or null. A job that waits is due after it at the latest.
 --          p_base_s, p_cap_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is put back.
@@ -93,8 +92,7 @@ declare
     v_dead     text;
     v_run_at   timestamptz;
 begin
-    if p_event not in ('failed', 'dead', 'snoozed', 'waiting', 'released', 'interrupted', 'crashed', 'suspect', 'unknown',
-                       'expired', 'unavailable', 'held') then
+    if p_event not in ({run_ends}) then
         raise exception 'unknown event %', quote_literal(p_event) using errcode = '22023';
     end if;
     -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far, for ever.
