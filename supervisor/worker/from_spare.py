@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.main import run_worker
+from supervisor.worker.boot import run_worker
 
 
 def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard) -> None:

@@ -7,8 +7,8 @@
 Always true: a handler is called once or not at all, whatever the middleware does. A middleware cannot turn a failure
 into a success. A hook that fails at the stop of a worker or after a failed attempt is logged, and changes nothing else.
 
-Elsewhere: declaring hooks (model/hooks.py); when they run (main.py, invoke.py); the limit of a start hook
-(parent/workers/stuck_workers.py).
+Elsewhere: declaring hooks (model/hooks.py); when they run (start_hooks.py, invoke.py); the limit of a start
+hook (parent/workers/stuck_workers.py).
 """
 
 from __future__ import annotations

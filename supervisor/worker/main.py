@@ -1,4 +1,4 @@
-"""A worker process, from the fork to its exit.
+"""The life of a worker on its event loop.
 
     starting   The handlers are imported (preload.py) and the event loop runs. The worker calls the start hooks of the
                application. It tries to reach the database until it succeeds, and opens its session. Then it sends
@@ -10,49 +10,40 @@
                its session, calls the stop hooks, and sends Drained. It calls the functions of `atexit`, ends the
                programs that handlers have left, and exits.
 
-Always true: the process ends by os._exit with an exit code of runtime/exit_codes.py, even if handlers left threads
-behind. Jobs that still run at the deadline stay on the scoreboard as started. The parent releases them when this
+Always true: jobs that still run at the deadline stay on the scoreboard as started. The parent releases them when this
 process is gone. If the parent is dead, they stay leased until the lease has passed. So a second run never overlaps the
 first.
 
-Elsewhere: claiming jobs (claim_loop.py); running them (executor.py); storing results (result_writer.py); renewing the
-lease without a parent (orphan.py).
+Elsewhere: the process around the loop (boot.py); claiming jobs (claim_loop.py); running them (executor.py); storing
+results (result_writer.py); renewing the lease without a parent (orphan.py).
 """
 
 import asyncio
 import errno
-import faulthandler
 import json
 import os
 import random
 import signal
 import socket
-import sys
 import time
-import traceback
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
-
-import uvloop
+from typing import Final
 
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import Lane, Mark, mark_at
-from supervisor.model.handler import Handler, registry
-from supervisor.model.hooks import StartHook, hooks
+from supervisor.model.handler import Handler
+from supervisor.model.hooks import hooks
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.settings import Settings
-from supervisor.wire import program_marks
-from supervisor.wire.channel import Channel, send_blocking
-from supervisor.wire.lifeline import hold_on
+from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
-    BootFailed,
     CancelJob,
     Drain,
     Drained,
@@ -66,7 +57,6 @@ from supervisor.wire.messages import (
     NeedStates,
     Ready,
     Slots,
-    Starting,
     Stop,
     Wake,
 )
@@ -75,10 +65,10 @@ from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.durable.store import StepStore
 from supervisor.worker.executor import Executor
-from supervisor.worker.hooks import RunningHooks, StartFailed
+from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
-from supervisor.worker.leftovers import exit_functions, forks, green_threads, programs
+from supervisor.worker.leftovers import green_threads
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
@@ -86,6 +76,7 @@ from supervisor.worker.progress import Progress
 from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.start_hooks import StartHooks
 from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.transactions import Transactions
 
@@ -96,7 +87,6 @@ _LAST_STORE_S: Final = 0.7
 """With that grace, less than the parent waits before it kills: the worker has still to say what it could not store."""
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
-_LEAST_EXIT_S: Final = 0.5
 _LINK_NAME: Final = "pg-supervisor worker"
 
 logger = get_logger("worker")
@@ -112,80 +102,6 @@ class WorkerConfig:
     settings: Settings
     database_url: str
     metrics_dir: str
-
-
-def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> None:
-    """The function that a worker process runs; it never returns."""
-    settings = config.settings
-    code = exit_codes.SOFTWARE
-    try:
-        # Ctrl-C reaches every process of the group, and only the parent reacts to it. Processes that a handler starts
-        # would inherit SIG_IGN, so this is a function that does nothing.
-        signal.signal(signal.SIGINT, lambda *_: None)
-        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
-            signal.signal(number, lambda *_: None)
-        log.configure(settings.log_format, settings.log_level)
-        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number)
-        log.adopt_uncaught_errors()
-        metrics.setup(config.metrics_dir, f"w{config.number}")
-        faulthandler.enable(board.fault_fd())
-        board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
-        forks.keep_from_forks([sock.fileno(), *hold_on(settings.run_dir, config.parent)])
-        forks.prepare(board)
-        program_marks.share_through(config.metrics_dir)
-        programs.follow(program_marks.of_worker(config.parent, config.number))
-        preload = sys.modules.get("supervisor.worker.preload")
-        if preload is None:
-            raise RuntimeError("the fork server did not preload the worker's code")
-        if preload.handlers_imported(board):
-            log.configure(settings.log_format, settings.log_level)  # the import may have changed the logging
-        failure = preload.failure
-        if failure is not None:
-            send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
-            code = exit_codes.CONFIG
-        else:
-            code = _run_loop(config, sock, board, registry())
-    except BaseException:
-        logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
-        board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
-        code = exit_codes.SOFTWARE
-    finally:
-        log.flush(1.0)
-        os._exit(code)
-
-
-def _run_loop(
-    config: WorkerConfig, sock: socket.socket, board: Scoreboard, handlers: Mapping[str, Handler[...]]
-) -> int:
-    before = forks.descriptors()
-    loop = uvloop.new_event_loop()
-    asyncio.set_event_loop(loop)
-    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
-    programs.use_loop(loop)
-    worker = Worker(config, sock, board, handlers)
-    code = _run_until_done(loop, loop.create_task(worker.main()))
-    exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
-    programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
-    return code
-
-
-def _run_until_done(loop: asyncio.AbstractEventLoop, main: asyncio.Task[int]) -> int:
-    while True:
-        try:
-            return loop.run_until_complete(main)
-        except (SystemExit, KeyboardInterrupt) as error:
-            # A task or callback that a handler left behind raised this. It must not end the worker.
-            if main.done():
-                raise
-            logger.error("handler.exit_ignored", reason=repr(error), did="ignored it: a leftover task raised it")
-        except RuntimeError:
-            if main.done():
-                raise
-            logger.error("handler.stop_ignored", reason="a handler stopped the event loop", did="restarted the loop")
-
-
-class _Leave(BaseException):
-    """Ends a plain start hook, because the worker has to leave."""
 
 
 class Worker:
@@ -206,7 +122,7 @@ class Worker:
         self._deadline_moved = asyncio.Event()
         self._orphaned = False
         self._hooks = RunningHooks()
-        self._starting: asyncio.Timeout | None = None  # set while start hooks run: a drain ends them
+        self._start_hooks = StartHooks(self._hooks, self._heed_sigterm)
 
     @property
     def left_s(self) -> float:
@@ -295,7 +211,10 @@ class Worker:
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
-        failed = not await self._start_hooks()
+        if (leaves := await self._start_hooks.call(self._channel.send)) is not None:
+            self._drain(self._default_deadline(), leaves)
+        if hooks().life:
+            self._executor.adopt_context()
         ticker = loop.create_task(self._tick(pools))
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)
@@ -311,58 +230,9 @@ class Worker:
                 self._claim_loop.wake()
                 await self._until_draining()
             code = await self._shut_down(claim_loop, link, pools)
-            return exit_codes.SOFTWARE if failed else code
+            return exit_codes.SOFTWARE if leaves == "start_hook" else code
         finally:
             ticker.cancel()
-
-    # ---- start hooks
-
-    async def _start_hooks(self) -> bool:
-        """Call the start hooks of the application; False if one has failed. If a drain begins, it ends them.
-
-        The worker has no job yet and does nothing else, so plain functions may block the event loop.
-        """
-        found = hooks()
-        if not found.life:
-            await self._hooks.start(found)
-            return True
-        try:
-            async with asyncio.timeout(None) as self._starting:
-                try:
-                    await self._hooks.start(found, on_begin=self._hook_begins, call=self._call_plain)
-                finally:
-                    self._starting = None
-            self._channel.send(Starting(None))
-        except StartFailed as failed:
-            if not self._draining.is_set():
-                text = "".join(traceback.format_exception(failed.error))
-                logger.error(
-                    "hook.failed", hook=failed.hook.name, at="start", reason=repr(failed.error), traceback=text
-                )
-                self._channel.send(BootFailed(text, str(failed)))
-                self._drain(self._default_deadline(), "start_hook")
-                return False
-        except TimeoutError:
-            pass  # a drain has begun
-        except _Leave:
-            self._drain(self._default_deadline(), "signal")
-        self._executor.adopt_context()
-        return True
-
-    def _hook_begins(self, hook: StartHook[Any]) -> None:
-        self._channel.send(Starting(hook.name, hook.timeout))
-
-    async def _call_plain(self, call: Callable[[], Any]) -> Any:
-        """Call a plain start hook. The event loop stands still meanwhile, so SIGTERM must end it directly."""
-
-        def leave(*_: object) -> None:
-            raise _Leave
-
-        signal.signal(signal.SIGTERM, leave)
-        try:
-            return call()
-        finally:
-            self._heed_sigterm()
 
     def _heed_sigterm(self) -> None:
         loop = asyncio.get_running_loop()
@@ -508,8 +378,7 @@ class Worker:
             self._claim_loop.stop_claiming()
             self._executor.stop_starting()
             self._draining.set()
-            if self._starting is not None:
-                self._starting.reschedule(0.0)
+            self._start_hooks.end()
 
     def _claim_loop_ended(self, claim_loop: asyncio.Task[None]) -> None:
         """End this process if the claim loop has failed, so that the parent starts another worker.

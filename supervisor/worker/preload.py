@@ -32,7 +32,7 @@ import traceback
 from pathlib import Path
 
 import pg_supervisor  # noqa: F401  (handlers need the public names, whatever supervisord has overwritten)
-import supervisor.worker.main  # noqa: F401  (the point of preloading)
+import supervisor.worker.boot  # noqa: F401  (the point of preloading)
 from supervisor import metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed

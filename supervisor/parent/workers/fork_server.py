@@ -33,7 +33,8 @@ from supervisor import metrics
 from supervisor.parent.workers.spawning import Spawned, Spawner, start
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
-from supervisor.worker.main import WorkerConfig, run_worker
+from supervisor.worker.boot import run_worker
+from supervisor.worker.main import WorkerConfig
 from supervisor.worker.preload_names import (
     LATER_NAME,
     REPORT_NAME,

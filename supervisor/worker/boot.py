@@ -1,0 +1,108 @@
+"""A worker process before and after its event loop: from the fork to the loop, and from the loop's end to the exit.
+
+Always true: the process ends by os._exit with an exit code of runtime/exit_codes.py, even if handlers left threads
+behind.
+
+Elsewhere: importing the handlers (preload.py); what the loop runs (main.py).
+"""
+
+import asyncio
+import faulthandler
+import os
+import signal
+import socket
+import sys
+import traceback
+from collections.abc import Mapping
+from typing import Final
+
+import uvloop
+
+from supervisor import metrics
+from supervisor.model.handler import Handler, registry
+from supervisor.runtime import exit_codes, log
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.this_process import resident_bytes
+from supervisor.wire import program_marks
+from supervisor.wire.channel import send_blocking
+from supervisor.wire.lifeline import hold_on
+from supervisor.wire.messages import (
+    BootFailed,
+)
+from supervisor.wire.scoreboard import Scoreboard, WorkerState
+from supervisor.worker.leftovers import exit_functions, forks, programs
+from supervisor.worker.main import Worker, WorkerConfig
+
+_LEAST_EXIT_S: Final = 0.5
+
+logger = get_logger("worker")
+
+
+def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> None:
+    """The function that a worker process runs; it never returns."""
+    settings = config.settings
+    code = exit_codes.SOFTWARE
+    try:
+        # Ctrl-C reaches every process of the group, and only the parent reacts to it. Processes that a handler starts
+        # would inherit SIG_IGN, so this is a function that does nothing.
+        signal.signal(signal.SIGINT, lambda *_: None)
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
+            signal.signal(number, lambda *_: None)
+        log.configure(settings.log_format, settings.log_level)
+        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number)
+        log.adopt_uncaught_errors()
+        metrics.setup(config.metrics_dir, f"w{config.number}")
+        faulthandler.enable(board.fault_fd())
+        board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
+        forks.keep_from_forks([sock.fileno(), *hold_on(settings.run_dir, config.parent)])
+        forks.prepare(board)
+        program_marks.share_through(config.metrics_dir)
+        programs.follow(program_marks.of_worker(config.parent, config.number))
+        preload = sys.modules.get("supervisor.worker.preload")
+        if preload is None:
+            raise RuntimeError("the fork server did not preload the worker's code")
+        if preload.handlers_imported(board):
+            log.configure(settings.log_format, settings.log_level)  # the import may have changed the logging
+        failure = preload.failure
+        if failure is not None:
+            send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
+            code = exit_codes.CONFIG
+        else:
+            code = _run_loop(config, sock, board, registry())
+    except BaseException:
+        logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
+        board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
+        code = exit_codes.SOFTWARE
+    finally:
+        log.flush(1.0)
+        os._exit(code)
+
+
+def _run_loop(
+    config: WorkerConfig, sock: socket.socket, board: Scoreboard, handlers: Mapping[str, Handler[...]]
+) -> int:
+    before = forks.descriptors()
+    loop = uvloop.new_event_loop()
+    asyncio.set_event_loop(loop)
+    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
+    programs.use_loop(loop)
+    worker = Worker(config, sock, board, handlers)
+    code = _run_until_done(loop, loop.create_task(worker.main()))
+    exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
+    programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
+    return code
+
+
+def _run_until_done(loop: asyncio.AbstractEventLoop, main: asyncio.Task[int]) -> int:
+    while True:
+        try:
+            return loop.run_until_complete(main)
+        except (SystemExit, KeyboardInterrupt) as error:
+            # A task or callback that a handler left behind raised this. It must not end the worker.
+            if main.done():
+                raise
+            logger.error("handler.exit_ignored", reason=repr(error), did="ignored it: a leftover task raised it")
+        except RuntimeError:
+            if main.done():
+                raise
+            logger.error("handler.stop_ignored", reason="a handler stopped the event loop", did="restarted the loop")

@@ -1,0 +1,84 @@
+"""Calls the start hooks of the application in a new worker, and tells the parent which one runs.
+
+The worker has no job yet and does nothing else, so plain functions may block the event loop.
+
+Always true: a drain ends the hooks, also one that blocks the loop.
+
+Elsewhere: their order and their values (hooks.py); their time limit (parent/workers/stuck_workers.py).
+"""
+
+import asyncio
+import signal
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+from supervisor.model.hooks import hooks
+from supervisor.runtime.log import get_logger
+from supervisor.wire.messages import (
+    BootFailed,
+    Message,
+    Starting,
+)
+from supervisor.worker.hooks import RunningHooks, StartFailed
+
+logger = get_logger("worker")
+
+
+class _Leave(BaseException):
+    """Ends a plain start hook, because the worker has to leave."""
+
+
+class StartHooks:
+    """The start of one worker. *heed_sigterm* gives SIGTERM back to the event loop."""
+
+    def __init__(self, running: RunningHooks, heed_sigterm: Callable[[], None]) -> None:
+        self._running = running
+        self._heed_sigterm = heed_sigterm
+        self._limit: asyncio.Timeout | None = None
+        self._ended = False
+
+    async def call(self, send: Callable[[Message], object]) -> str | None:
+        """Call them. Return why the worker has to drain now: "start_hook" if one has failed, or "signal"."""
+        found = hooks()
+        try:
+            async with asyncio.timeout(None) as self._limit:
+                try:
+                    await self._running.start(
+                        found, on_begin=lambda hook: send(Starting(hook.name, hook.timeout)), call=self._call_plain
+                    )
+                finally:
+                    self._limit = None
+            if found.life:
+                send(Starting(None))
+        except StartFailed as failed:
+            if not self._ended:
+                text = "".join(traceback.format_exception(failed.error))
+                logger.error(
+                    "hook.failed", hook=failed.hook.name, at="start", reason=repr(failed.error), traceback=text
+                )
+                send(BootFailed(text, str(failed)))
+                return "start_hook"
+        except TimeoutError:
+            pass  # a drain has begun
+        except _Leave:
+            return "signal"
+        return None
+
+    def end(self) -> None:
+        """A drain has begun."""
+        self._ended = True
+        if self._limit is not None:
+            self._limit.reschedule(0.0)
+
+    async def _call_plain(self, call: Callable[[], Any]) -> Any:
+        """Call a plain start hook. The event loop stands still meanwhile, so SIGTERM must end it directly."""
+
+        def leave(*_: object) -> None:
+            raise _Leave
+
+        signal.signal(signal.SIGTERM, leave)
+        try:
+            return call()
+        finally:
+            self._heed_sigterm()
