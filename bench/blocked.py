@@ -31,6 +31,7 @@ from bench.report import Chart, Report, Say, Shown, Table
 from bench.stats import Summary, percentile
 from bench.waiting import let_wait
 from supervisor.db.connections.service_connection import ServiceConnection
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Ack, ClaimedJob, Lane, Mark
 from supervisor.worker.lane_marks import LaneMarks
@@ -189,7 +190,7 @@ class Claimer:
 
     async def __aenter__(self) -> Self:
         self._conn = conn = await ServiceConnection.connect(self._url, autocommit=True)
-        await worker_sql.open_session(conn, SCHEMA, session=self._session, parent=1, name="bench", lease_s=86400.0)
+        await sessions_sql.open_session(conn, SCHEMA, session=self._session, parent=1, name="bench", lease_s=86400.0)
         await conn.execute(
             "insert into supervisor.job (kind, queue) select 'bench.noop', 'default' from generate_series(1, %s)",
             [self._claims * BATCH],
@@ -201,7 +202,7 @@ class Claimer:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._send(0)
-        await worker_sql.close_session(self._conn, SCHEMA, session=self._session)
+        await sessions_sql.close_session(self._conn, SCHEMA, session=self._session)
         await self._conn.close()
 
     async def claim(self) -> float:

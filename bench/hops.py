@@ -28,6 +28,7 @@ import uvloop
 from bench.pgbench import CLAIM, TABLE
 from bench.stats import percentile
 from supervisor.db.connections.service_connection import ServiceConnection
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Lane, Mark
 
@@ -86,7 +87,7 @@ async def _claim(conn: asyncpg.Connection, count: int, pause_s: tuple[float, flo
 
 async def _work(conn: ServiceConnection, count: int, pause_s: tuple[float, float]) -> dict[str, list[float]]:
     session, lanes, marks = secrets.randbits(62) | 1, [Lane("default", 0)], [Mark()]
-    await worker_sql.open_session(conn, _SCHEMA, session=session, parent=1, name="bench", lease_s=86_400.0)
+    await sessions_sql.open_session(conn, _SCHEMA, session=session, parent=1, name="bench", lease_s=86_400.0)
 
     async def work() -> None:
         answer = await worker_sql.work(
@@ -108,7 +109,7 @@ async def _work(conn: ServiceConnection, count: int, pause_s: tuple[float, float
 
     took = {"work": await _timed(count, pause_s, work, add), "by id": await _timed(count, pause_s, by_id, add)}
     await conn.execute("delete from supervisor.job")
-    await worker_sql.close_session(conn, _SCHEMA, session=session)
+    await sessions_sql.close_session(conn, _SCHEMA, session=session)
     return took
 
 

@@ -24,6 +24,7 @@ from bench import machine
 from bench.emptying import add
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.service_connection import ServiceConnection
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
@@ -86,7 +87,7 @@ class _Parts:
         board = Scoreboard.create(2 * self._batch)
         try:
             session = secrets.randbits(62) | 1
-            await worker_sql.open_session(house, _SCHEMA, session=session, parent=1, name="bench", lease_s=86_400.0)
+            await sessions_sql.open_session(house, _SCHEMA, session=session, parent=1, name="bench", lease_s=86_400.0)
             await self._batches(house, board, session, rounds)
         finally:
             board.close()

@@ -25,7 +25,7 @@ from bench.ground import Ground, opened, row, server_options, until
 from bench.report import Chart, Report, Say, Shown, Table
 from bench.service import BenchService
 from bench.stats import percentile, readable
-from supervisor.db.queries.worker import numbers, quoted, row_places
+from supervisor.db.arrays import numbers, quoted, row_places
 from supervisor.db.statements import statement
 from supervisor.model.claims import EPOCH
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from supervisor.client.enqueueing import enqueue_many
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.db.queries.demo import SCHEMA, Held
 from supervisor.demo.setup import BATCH, LEASE_S, REAP_EVERY_S, SLACK_S, Setup, new_jobs
@@ -106,7 +107,7 @@ class Deaths:
         conn = await self._db.another_connection()
         try:
             async with conn.transaction():
-                await worker_sql.open_session(
+                await sessions_sql.open_session(
                     conn, SCHEMA, session=session, parent=1, name="abandoned", lease_s=LEASE_S
                 )
                 await enqueue_many(conn, new_jobs(["email"] * BATCH), schema=SCHEMA)

@@ -4,7 +4,7 @@ import asyncio
 import time
 
 from supervisor.db.connections.link import DatabaseError, Link
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import Settings
 from supervisor.worker.session import Session
@@ -16,7 +16,7 @@ async def keep_alive(link: Link, session: Session, settings: Settings) -> None:
         sent = time.monotonic()
         try:
             renewed = await link.call(
-                lambda conn: worker_sql.renew(conn, settings.schema_, sessions=[session.id], lease_s=settings.lease_s)
+                lambda conn: sessions_sql.renew(conn, settings.schema_, sessions=[session.id], lease_s=settings.lease_s)
             )
             if session.id in renewed:
                 session.note_renewal(sent)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run, RunKey
@@ -69,7 +69,7 @@ class Progress:
         words = [(run.job.id, run.job.token, share, note) for run, share, note in batch]
         try:
             await self._link.call(
-                lambda conn: worker_sql.say_progress(conn, self._schema, session=self._session(), words=words)
+                lambda conn: run_ends_sql.say_progress(conn, self._schema, session=self._session(), words=words)
             )
         except DatabaseUnavailable as error:
             self._stored = {}

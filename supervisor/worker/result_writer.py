@@ -27,7 +27,8 @@ from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import run_ends as run_ends_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
@@ -195,7 +196,7 @@ class ResultWriter:
         costs = [(*run.key, run.spent) for run in batch if run.spent is not None]
         if costs:
             try:
-                await self._link.call(lambda conn: worker_sql.note_spent(conn, self._schema, self._session.id, costs))
+                await self._link.call(lambda conn: run_ends_sql.note_spent(conn, self._schema, self._session.id, costs))
             except DatabaseError as error:
                 if of_the_moment(error.sqlstate):
                     raise
@@ -271,7 +272,7 @@ class ResultWriter:
         kept = [(run.ack(), result, kept_s) for run in batch for result, kept_s in [run.kept()] if result is not None]
         try:
             acked = await self._link.call(
-                lambda conn: worker_sql.finish_with_results(
+                lambda conn: run_ends_sql.finish_with_results(
                     conn, self._schema, session=self._session.id, kept=kept, keep=self._keep_level
                 )
             )
@@ -323,7 +324,7 @@ class ResultWriter:
     async def _settle(self, batch: list[Run]) -> None:
         try:
             settled = await self._link.call(
-                lambda conn: worker_sql.settle(
+                lambda conn: run_ends_sql.settle(
                     conn,
                     self._schema,
                     session=self._session.id,
@@ -407,7 +408,7 @@ class ResultWriter:
             (run.job.id, run.job.token, run.outcome is not None and run.outcome.event == JobEvent.DONE)
             for run in doubtful
         ]
-        lost = await self._link.call(lambda conn: worker_sql.overtaken(conn, self._schema, runs))
+        lost = await self._link.call(lambda conn: sessions_sql.overtaken(conn, self._schema, runs))
         del self._doubtful[: len(doubtful)]
         self._log_lost([run for run in doubtful if run.key in lost])
         self._count([(run, "queued") for run in doubtful if run.key not in lost])

@@ -18,7 +18,7 @@ import time
 from collections.abc import Sequence
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.wire.scoreboard import Scoreboard
 
 
@@ -60,7 +60,7 @@ class Session:
             sent = time.monotonic()
             self._board.set_header(session=new, next_session=0)
             await self._link.call(
-                lambda conn: worker_sql.open_session(
+                lambda conn: sessions_sql.open_session(
                     conn, self._schema, session=new, parent=self._parent, name=self._name, lease_s=self._lease_s
                 )
             )
@@ -80,7 +80,7 @@ class Session:
         sent = time.monotonic()
         self._board.set_header(next_session=new)
         moved = await self._link.call(
-            lambda conn: worker_sql.move_session(
+            lambda conn: sessions_sql.move_session(
                 conn,
                 self._schema,
                 old=old,
@@ -104,5 +104,5 @@ class Session:
     async def close(self) -> None:
         """Close the session."""
         if self.id:
-            await self._link.call(lambda conn: worker_sql.close_session(conn, self._schema, session=self.id))
+            await self._link.call(lambda conn: sessions_sql.close_session(conn, self._schema, session=self.id))
             self.id = 0

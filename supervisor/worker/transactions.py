@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
-from supervisor.db.queries.worker import Cost, End, finish, finish_sync, note_spent, note_spent_sync
+from supervisor.db.queries.run_ends import Cost, End, finish, finish_sync, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.job import Lend
 from supervisor.model.steps import inside_step

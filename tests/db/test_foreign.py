@@ -6,9 +6,9 @@ from typing import Any, cast
 
 import pytest
 
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.parent import leased_of, sweep_ended
-from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark, epoch_us
 from supervisor.parent.dispatch.own_marks import OwnMarks

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from supervisor.db import statements
-from supervisor.db.queries.worker import with_results
+from supervisor.db.queries.run_ends import with_results
 from supervisor.db.schema import job_columns
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.statements import statement

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from supervisor.db.connections import link, shared_links
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
@@ -20,7 +21,7 @@ async def test_a_recovery_that_is_cut_off_in_the_middle_does_not_keep_its_sessio
     monkeypatch.setattr(link, "IDLE_MS", 300)
     one = link.Link(db.conninfo, name="cut off", statement_timeout_s=60, connect_timeout_s=5)
     await one.call(
-        lambda conn: worker_sql.open_session(conn, "supervisor", session=7, parent=1, name="w", lease_s=0.01)
+        lambda conn: sessions_sql.open_session(conn, "supervisor", session=7, parent=1, name="w", lease_s=0.01)
     )
     silent = asyncio.Event()
 

@@ -18,8 +18,8 @@ from typing import Any
 import psycopg
 import pytest
 
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.queries.queues import Counting
-from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark
 from tests.support import proc

@@ -11,8 +11,8 @@ from typing import Any
 import psycopg
 import pytest
 
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
 from supervisor.model.claims import SUSPECTS, Lane, Mark
 from tests.db.shared import own_db, shares_db

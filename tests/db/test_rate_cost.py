@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from supervisor.db.queries.worker import note_spent_sync
+from supervisor.db.queries.run_ends import note_spent_sync
 from supervisor.db.statements import statement
 from tests.db.shared import shares_db
 from tests.support.database import Database

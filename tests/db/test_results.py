@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import Results, cancel_jobs, result_of, retry_jobs
-from supervisor.db.queries.worker import numbers, texts
+from supervisor.db.arrays import numbers, texts
 from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
 from tests.db.shared import own_db, shares_db

@@ -9,6 +9,8 @@ import psycopg
 import pytest
 
 from supervisor.db.connections.service_connection import ServiceConnection
+from supervisor.db.queries import run_ends as run_ends_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import SUSPECTS, Ack, Lane, Mark, Settlement
 from supervisor.model.outcome import Outcome
@@ -308,11 +310,11 @@ async def _end(conn: ServiceConnection, how: str, session: int, held: list[Held]
         return (await worker_sql.work(conn, "supervisor", session=session, acks=acks, keep=1)).acked
     if how == "settlements":
         settlements = [Settlement(job.id, job.token, Outcome("released")) for job in held]
-        done = await worker_sql.settle(
+        done = await run_ends_sql.settle(
             conn, "supervisor", session=session, settlements=settlements, keep=1, unknown_limit_s=1.0
         )
         return len(done)
-    moved = await worker_sql.move_session(
+    moved = await sessions_sql.move_session(
         conn,
         "supervisor",
         old=session,

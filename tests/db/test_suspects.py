@@ -8,6 +8,8 @@ import pytest
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, connect
+from supervisor.db.queries import run_ends as run_ends_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Ack, Lane, Mark, Settlement
 from supervisor.model.outcome import Outcome
@@ -75,7 +77,7 @@ async def test_a_thousand_jobs_run_once_each_for_a_role_that_is_strict_by_defaul
         link = Link(strict.conninfo, name=f"w{number}", statement_timeout_s=15, connect_timeout_s=5)
         session, acks = new_session_id(), list[Ack]()
         await link.call(
-            lambda conn: worker_sql.open_session(conn, strict.schema, session=session, parent=1, name="w", lease_s=60)
+            lambda conn: sessions_sql.open_session(conn, strict.schema, session=session, parent=1, name="w", lease_s=60)
         )
         idle = 0
         while idle < 3 or acks:
@@ -100,7 +102,7 @@ async def test_a_thousand_jobs_run_once_each_for_a_role_that_is_strict_by_defaul
                 ends = [Settlement(job.id, job.token, Outcome("failed", "E", 0.0)) for job in failing]
                 settled = await link.call(
                     partial(
-                        worker_sql.settle,
+                        run_ends_sql.settle,
                         schema=strict.schema,
                         session=session,
                         settlements=ends,
@@ -110,7 +112,7 @@ async def test_a_thousand_jobs_run_once_each_for_a_role_that_is_strict_by_defaul
                 )
                 assert len(settled) == len(failing)
                 retried.update(job.id for job in failing)
-        await link.call(lambda conn: worker_sql.close_session(conn, strict.schema, session=session))
+        await link.call(lambda conn: sessions_sql.close_session(conn, strict.schema, session=session))
         await link.close()
 
     await asyncio.gather(*(worker(number) for number in range(4)))

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 import psycopg
 
 from supervisor import adapters
+from supervisor.db.arrays import numbers, quoted, row_places, texts
 from supervisor.db.queries import gathering
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
-from supervisor.db.queries.worker import numbers, quoted, row_places, texts
 from supervisor.db.statements import statement
 from supervisor.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
 from tests.support.database import Database

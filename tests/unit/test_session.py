@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.session import Session
@@ -29,7 +29,7 @@ async def test_the_start_and_the_exchange_open_one_session_together(monkeypatch:
     async def open_session(conn: object, schema: str, *, session: int, **_: object) -> None:
         opened.append(session)
 
-    monkeypatch.setattr(worker_sql, "open_session", open_session)
+    monkeypatch.setattr(sessions_sql, "open_session", open_session)
     board = Scoreboard.create(4)
     session = Session(Link(DatabaseUnavailable("away"), None, None), "s", parent=1, name="w", lease_s=9, board=board)
     with pytest.raises(DatabaseUnavailable):

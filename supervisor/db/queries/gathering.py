@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from supervisor.adapters.operation import Operation
-from supervisor.db.queries.worker import numbers
+from supervisor.db.arrays import numbers
 from supervisor.db.sending import ask
 from supervisor.runtime.encryption import open_
 

@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
-from supervisor.db.queries.worker import numbers
+from supervisor.db.arrays import numbers
 from supervisor.db.sending import array, ask
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
 
+from supervisor.db.arrays import numbers, texts
 from supervisor.db.fetch import rows, rows_sync
-from supervisor.db.queries.worker import numbers, texts
 from supervisor.model.log_lines import LogLine, read_lines
 from supervisor.runtime.encryption import key_of, open_, seal
 

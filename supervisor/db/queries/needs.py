@@ -10,8 +10,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
+from supervisor.db.arrays import numbers
 from supervisor.db.fetch import rows_sync, value
-from supervisor.db.queries.worker import numbers
 from supervisor.db.sending import array, ask, moment
 from supervisor.runtime.formatting import count, length
 

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection
 from psycopg.rows import dict_row
 
+from supervisor.db.arrays import numbers
 from supervisor.db.fetch import rows, rows_sync
-from supervisor.db.queries.worker import numbers
 from supervisor.db.statements import statement
 
 MOST_PER_PART: Final = 2000

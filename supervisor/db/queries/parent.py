@@ -13,8 +13,8 @@ from typing import Final, NamedTuple, TypeAlias
 from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
 
+from supervisor.db.arrays import numbers, quoted, texts
 from supervisor.db.fetch import rows, value
-from supervisor.db.queries.worker import numbers, quoted, texts
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark

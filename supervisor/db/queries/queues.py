@@ -15,7 +15,7 @@ from psycopg import AsyncCursor, Cursor, errors
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
-from supervisor.db.queries.worker import numbers
+from supervisor.db.arrays import numbers
 from supervisor.db.sending import ask, moment
 from supervisor.db.statements import statement
 

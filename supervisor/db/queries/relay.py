@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.fetch import rows
-from supervisor.db.queries.worker import numbers, quoted
 from supervisor.db.statements import statement
 
 CHANNEL_SUFFIX: Final = ".outbox"

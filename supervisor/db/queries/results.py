@@ -27,8 +27,8 @@ from psycopg import AsyncConnection, AsyncCursor, Notify, sql
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
+from supervisor.db.arrays import numbers
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
-from supervisor.db.queries.worker import numbers
 from supervisor.db.sending import ask
 from supervisor.db.statements import channel, statement
 from supervisor.errors import (

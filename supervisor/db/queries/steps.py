@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from psycopg import AsyncConnection, Connection
 
 from supervisor.adapters.operation import Operation
+from supervisor.db.arrays import numbers, quoted, seconds
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.worker import numbers, quoted, seconds
 from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import keyring, open_, seal
 

@@ -20,8 +20,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
+from supervisor.db.arrays import numbers
+from supervisor.db.queries.run_ends import finishing
 from supervisor.db.queries.steps import EndOfJob, noted, readable
-from supervisor.db.queries.worker import finishing, numbers
 from supervisor.db.sending import array, ask, send
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 

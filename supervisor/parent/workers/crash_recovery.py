@@ -24,7 +24,8 @@ from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import run_ends as run_ends_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
@@ -146,10 +147,10 @@ class CrashRecovery:
         async def apply(conn: Connection) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
             moved = []
             # This also locks the sessions against the reaper, which would charge jobs without knowing what ran.
-            live = await worker_sql.renew(conn, settings.schema_, sessions=sessions, lease_s=settings.lease_s)
+            live = await sessions_sql.renew(conn, settings.schema_, sessions=sessions, lease_s=settings.lease_s)
             for session in sessions:
                 if settlements:
-                    moved += await worker_sql.settle(
+                    moved += await run_ends_sql.settle(
                         conn,
                         settings.schema_,
                         session=session,
@@ -157,7 +158,7 @@ class CrashRecovery:
                         keep=keep_level(settings),
                         unknown_limit_s=settings.unknown_kind_limit_s,
                     )
-                await worker_sql.close_session(conn, settings.schema_, session=session)
+                await sessions_sql.close_session(conn, settings.schema_, session=session)
             ids = {item.id for item in moved}
             unmoved = [
                 (entry.job_id, entry.token)
@@ -166,7 +167,7 @@ class CrashRecovery:
             ]
             if not unmoved:
                 return moved, bool(live), set()
-            left = await worker_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
+            left = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
             return moved, bool(live), set(unmoved) - left
 
         pause, longest = _PAUSE_S

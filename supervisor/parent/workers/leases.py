@@ -26,7 +26,7 @@ from typing import Final, Protocol
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -140,7 +140,9 @@ class Leases:
             lease_s = self._settings.lease_s
             try:
                 alive = await self._link.call(
-                    lambda conn: worker_sql.renew(conn, self._settings.schema_, sessions=list(holders), lease_s=lease_s)
+                    lambda conn: sessions_sql.renew(
+                        conn, self._settings.schema_, sessions=list(holders), lease_s=lease_s
+                    )
                 )
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._notice()

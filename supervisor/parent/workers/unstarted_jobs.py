@@ -21,7 +21,7 @@ from typing import Final
 from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries import worker as worker_sql
+from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.metrics import metrics
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
@@ -96,7 +96,7 @@ class UnstartedJobs:
         released: list[int] = []
         for session in sessions:
             moved = await self._link.call(
-                lambda conn, session=session: worker_sql.settle(  # type: ignore[misc]
+                lambda conn, session=session: run_ends_sql.settle(  # type: ignore[misc]
                     conn,
                     schema,
                     session=session,

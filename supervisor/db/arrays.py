@@ -1,0 +1,28 @@
+"""Arrays as the text of a parameter."""
+
+from collections.abc import Iterable, Sequence
+
+
+def numbers(values: Iterable[float | None]) -> str:
+    """An array literal of numbers. For long lists the driver's own conversion takes longer than the statement."""
+    return "{" + ",".join(map(repr, values)).replace("None", "NULL") + "}"
+
+
+def seconds(values: Iterable[float]) -> str:
+    """An array literal of durations, exact to the microsecond. Writing floats in full takes ten times as long."""
+    return "{" + ",".join([f"{int(value * 1e6)}e-6" for value in values]) + "}"
+
+
+def texts(values: Iterable[str | None]) -> list[str | None]:
+    """A text array parameter."""
+    return list(values)
+
+
+def quoted(values: Iterable[str]) -> str:
+    """An array literal of texts. Backslashes and double quotes are escaped."""
+    return "{" + ",".join('"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"' for value in values) + "}"
+
+
+def row_places(tids: Sequence[str]) -> str:
+    """An array literal of the places of rows (ctid)."""
+    return '{"' + '","'.join(tids) + '"}' if tids else "{}"

@@ -1,0 +1,77 @@
+"""The statements of a worker's session: open, renew, move and close it, and ask what it has lost."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from psycopg import AsyncConnection
+
+from supervisor.db.arrays import numbers
+from supervisor.db.fetch import rows
+from supervisor.db.statements import statement
+
+SESSION_CLOSED: Final = "QS001"
+"""The SQLSTATE of a statement whose session is closed."""
+
+
+async def open_session(
+    conn: AsyncConnection, schema: str, *, session: int, parent: int, name: str, lease_s: float
+) -> None:
+    """Open *session*. Its lease ends after *lease_s* seconds unless it is renewed."""
+    await conn.execute(
+        statement("open_session", schema), {"session": session, "parent": parent, "name": name, "lease_s": lease_s}
+    )
+
+
+async def close_session(conn: AsyncConnection, schema: str, *, session: int) -> None:
+    """Close *session*. The next sweep releases the jobs that it still holds, without a charge."""
+    await conn.execute(statement("close_session", schema), {"session": session})
+
+
+async def move_session(
+    conn: AsyncConnection,
+    schema: str,
+    *,
+    old: int,
+    new: int,
+    parent: int,
+    name: str,
+    lease_s: float,
+    held: Sequence[tuple[int, int]],
+) -> set[int]:
+    """Move the jobs of *held* (id, token) from session *old* to *new*. Return the ids that were moved."""
+    held = list(dict(sorted(held)).items())
+    found = await rows(
+        conn,
+        schema,
+        "move_session",
+        old=old,
+        new=new,
+        parent=parent,
+        name=name,
+        lease_s=lease_s,
+        ids=numbers(job_id for job_id, _ in held),
+        claims=numbers(token for _, token in held),
+    )
+    return {row[0] for row in found}
+
+
+async def renew(conn: AsyncConnection, schema: str, *, sessions: Sequence[int], lease_s: float) -> set[int]:
+    """Renew the leases of *sessions* to *lease_s* seconds from now. Sessions missing in the answer are closed."""
+    found = await rows(conn, schema, "renew", ids=numbers(sessions), lease_s=lease_s)
+    return {row[0] for row in found}
+
+
+async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]) -> set[tuple[int, int]]:
+    """Find runs whose results were certainly not stored, after the answer to the storing statement was lost.
+
+    Each of *runs* is (id, token, whether its result removes the job from the table). Returns (id, token) pairs.
+    """
+    found = await rows(
+        conn,
+        schema,
+        "overtaken",
+        ids=numbers(run[0] for run in runs),
+        claims=numbers(run[1] for run in runs),
+        gone=[run[2] for run in runs],
+    )
+    return {(row[0], row[1]) for row in found}

@@ -1,0 +1,35 @@
+-- open_session: open the session of a worker. See functions/040_session.sql.
+select {schema}.open_session(%(session)s, %(parent)s, %(name)s, %(lease_s)s)
+
+
+-- move_session: continue with a new session after an answer was lost. See functions/040_session.sql.
+--
+-- Returns  the ids that were moved. An id is missing if the job's lease was lost.
+select {schema}.move_session(%(old)s, %(new)s, %(parent)s, %(name)s, %(lease_s)s, %(ids)s::bigint[], %(claims)s::bigint[])
+
+
+-- renew: renew the sessions of living workers. See functions/040_session.sql.
+--
+-- Returns  the ids that were renewed. An id is missing if the session is closed, which is final.
+select {schema}.renew(%(ids)s::bigint[], %(lease_s)s)
+
+
+-- close_session: close the session of a worker that needs it no longer. See functions/040_session.sql.
+select {schema}.close_session(%(session)s)
+
+
+-- overtaken: find runs whose results were certainly not stored, after the answer to the storing statement was lost.
+--
+-- Params   ids, claims: the jobs and tokens of the runs. gone: whether the stored result would have removed the job
+--          from the table.
+-- Returns  id and claims of two sorts of runs: the job should have been removed, but still exists; or the job was
+--          charged a crash for this very run, because its lease had passed.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+with held as (
+    select h.id, h.claims, h.gone, jsonb_build_array(jsonb_build_object('event', 'crashed', 'claims', h.claims)) as charge
+      from unnest(%(ids)s::bigint[], %(claims)s::bigint[], %(gone)s::boolean[]) as h (id, claims, gone))
+select held.id, held.claims
+  from held
+ where exists (select from {schema}.job j where j.id = held.id and (held.gone or j.errors @> held.charge))
+    or exists (select from {schema}.dead_letter d where d.id = held.id and d.errors @> held.charge)
+    or exists (select from {schema}.history h where h.id = held.id and h.errors @> held.charge)
