@@ -29,7 +29,7 @@ class CannotRefuse(SupervisorError):
     """This machine cannot refuse network connections to a process."""
 
     def __str__(self) -> str:
-        return f"outside calls cannot be refused here: {self.args[0]}"
+        return f"outside calls cannot be refused here: {self.args[0]}. Rehearse on Linux, or retry with --canary"
 
 
 def refuse_outside_calls() -> None:

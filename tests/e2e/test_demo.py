@@ -14,7 +14,7 @@ import pytest
 
 from supervisor.demo.figures import DemoReport
 from supervisor.runtime import exit_codes
-from tests.support import proc, warm
+from tests.support import proc, warm, without_linux
 from tests.support.database import Database
 from tests.support.packages import installed
 from tests.support.service import ROOT
@@ -33,8 +33,9 @@ def demo(db: Database, tmp_path: Path) -> Iterator[Start]:
 
     def start(*words: str, programs: Path | None = None) -> subprocess.Popen[str]:
         env = {**CLEAN, "PYTHONPATH": "" if programs else str(ROOT), "SUPERVISOR_DATABASE_URL": db.conninfo}
+        python = programs / "python" if programs else sys.executable
         process = (subprocess.Popen if programs else warm.Popen)(
-            [programs / "python" if programs else sys.executable, "-m", "supervisor", "demo", *words],
+            [*without_linux.if_asked(), python, "-m", "supervisor", "demo", *words],
             cwd=tmp_path,  # from anywhere: the lab's handlers come with the package
             env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
         )  # fmt: skip

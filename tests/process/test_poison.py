@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.support import proc, warm
+from tests.support import proc, warm, without_linux
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.poison_handlers import MODULES
@@ -51,6 +51,8 @@ def children_noted(db: Database) -> list[int]:
 
 
 def no_zombies(service: Service) -> bool:
+    if without_linux.EVERYWHERE:
+        service.processes()  # orphans go to init there, and this process reaps them in its place
     return [one for one in proc.everyone() if one.session == service.parent_pid and one.state == "Z"] == []
 
 

@@ -217,11 +217,9 @@ async def recurse(job: Job) -> None:
 def no_memory(job: Job) -> None:
     """Lower the memory limit, then exceed it."""
     before = resource.getrlimit(resource.RLIMIT_AS)
-    with open("/proc/self/statm", encoding="ascii") as file:
-        pages = int(file.read().split()[0])
-    resource.setrlimit(resource.RLIMIT_AS, (pages * 4096 + (64 << 20), before[1]))
+    resource.setrlimit(resource.RLIMIT_AS, (64 << 30, before[1]))  # far above what a worker maps
     try:
-        _kept.append(bytearray(1 << 30))
+        _kept.append(bytearray(65 << 30))
     finally:
         resource.setrlimit(resource.RLIMIT_AS, before)
 

@@ -82,7 +82,7 @@ class Service:
         self._log_bytes_per_s = log_bytes_per_s
         self._root = root
         self._arguments = arguments
-        self._under = under or (without_linux.launcher() if without_linux.EVERYWHERE else ())
+        self._under = under or without_linux.if_asked()
         self._changed = threading.Condition()
         self._process: subprocess.Popen[bytes] | None = None
         self._reader: threading.Thread | None = None

@@ -8,7 +8,7 @@
     the limit of open files   is 256
 
 All that the program starts has the same system. The tests themselves keep theirs, and watch from outside.
-With TEST_PORTABLE=1, every `Service` runs like this.
+With TEST_PORTABLE=1, every `Service` and the demo run like this.
 """
 
 import functools
@@ -31,3 +31,8 @@ def launcher() -> tuple[str, ...]:
     if tried.returncode:
         tools.missing(f"a mount namespace is needed: run as root, or allow user namespaces ({tried.stderr[-200:]})")
     return words
+
+
+def if_asked() -> tuple[str, ...]:
+    """The words of `launcher` with TEST_PORTABLE=1, and otherwise none."""
+    return launcher() if EVERYWHERE else ()
