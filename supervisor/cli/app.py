@@ -59,12 +59,12 @@ _SECTIONS = {
 """The commands as `--help` lists them."""
 
 
-class _Program(GroupWithEnvFile):
+class _CommandLine(GroupWithEnvFile):
     def list_commands(self, ctx: Any) -> list[str]:
         return sorted(self.commands, key=[name for names in _SECTIONS.values() for name in names].index)
 
 
-app = typer.Typer(name="supervisor", cls=_Program, no_args_is_help=True, pretty_exceptions_enable=False)
+app = typer.Typer(name="supervisor", cls=_CommandLine, no_args_is_help=True, pretty_exceptions_enable=False)
 jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs; retry, cancel or reschedule them.")
 
 queues = typer.Typer(
