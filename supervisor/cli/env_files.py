@@ -120,7 +120,7 @@ def _take(paths: Sequence[str]) -> None:
     os.environ.update(added)
     # Python has read these two at its start.
     sys.path[:0] = [os.path.abspath(entry) for entry in added.get("PYTHONPATH", "").split(os.pathsep) if entry]
-    if "TZ" in added and sys.platform != "win32":
+    if "TZ" in added and hasattr(time, "tzset"):  # Windows has none
         time.tzset()
 
 
