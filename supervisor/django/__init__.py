@@ -24,13 +24,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from supervisor.django.backend import Backend
+    from supervisor.django.context import TaskContext
     from supervisor.django.declaration import task
-    from supervisor.django.running import TaskContext
     from supervisor.django.transactions import job_atomic
 
 __all__ = ["Backend", "TaskContext", "job_atomic", "task"]
 
-_PLACES: Final = {"Backend": "backend", "TaskContext": "running", "job_atomic": "transactions", "task": "declaration"}
+_PLACES: Final = {"Backend": "backend", "TaskContext": "context", "job_atomic": "transactions", "task": "declaration"}
 
 
 def __getattr__(name: str) -> Any:

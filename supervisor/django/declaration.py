@@ -35,9 +35,9 @@ from typing import (
 )
 
 from supervisor.django import backport, immediate, interface
+from supervisor.django.context import TaskContext
 
 if TYPE_CHECKING:
-    from supervisor.django.running import TaskContext
     from supervisor.model.backoff import Backoff, BackoffFunction
     from supervisor.model.cron import Cron
     from supervisor.model.job_options import AfterFailed, Enqueued, OnDead, Seconds, State
@@ -153,8 +153,6 @@ class Task(Plain[P, R]):
 
     def call(self, *args: Any, **kwargs: Any) -> R:
         """Run the function, as other backends do. Their context gets a `job`."""
-        from supervisor.django.running import TaskContext
-
         if not (self.takes_context and args and type(args[0]).__module__ in _OF_DJANGO):
             return interface.Task.call(self, *args, **kwargs)
         job = immediate.job_of(self.module_path, self.queue_name)

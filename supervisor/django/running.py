@@ -11,14 +11,14 @@ Elsewhere: finding the tasks (discovery.py); reading the result (results.py).
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from inspect import iscoroutinefunction
 from traceback import format_exception
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.utils import timezone
 
 from supervisor.django import backport, interface
+from supervisor.django.context import TaskContext
 from supervisor.django.declaration import FOR_HANDLERS, options_of
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.results import new_result
@@ -28,18 +28,6 @@ from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
 from supervisor.model.transitions import JobEvent
-
-if TYPE_CHECKING:
-    PlainContext = interface.TaskContext[..., Any]
-else:
-    PlainContext = interface.TaskContext
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TaskContext(PlainContext):  # type: ignore[misc]  # Django's is frozen too, but not in its stubs
-    """What a task with `takes_context=True` gets. `job` offers what handlers have: steps, progress, cancellation."""
-
-    job: Job
 
 
 def declare(task: Task[..., Any]) -> Handler[Any]:
