@@ -23,6 +23,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.settings.environment import PREFIX, variables_meant
 from supervisor.settings.quoting import amount
 from supervisor.settings.values import (
@@ -32,7 +33,6 @@ from supervisor.settings.values import (
     parse_topics,
     read_names,
     runtime_dir,
-    usable_cpus,
 )
 
 #: How many jobs a worker claims in advance, beyond those that it runs: usually, and at most if its jobs are short.

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
-from supervisor.runtime.platform.cgroup import usable_cpus as usable_cpus
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings.quoting import parts
 

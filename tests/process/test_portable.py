@@ -122,3 +122,11 @@ def test_a_spare_that_was_killed_or_signalled_costs_no_worker(db: Database, serv
     spare_of(one)
     one.kill()
     wait_until(lambda: not one.processes(), 30, "worker and spare have followed their parent")
+
+
+def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
+    code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
+    said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)
+    assert said.returncode == 1
+    assert "outside calls cannot be refused here" in said.stderr
+    assert "--canary" in said.stderr

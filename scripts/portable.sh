@@ -1,0 +1,15 @@
+#!/bin/sh
+# Runs the demo, and the tests of crashes, drains and programs, on services from which all is taken away that macOS
+# lacks (tests/support/without_linux). Further words go to pytest.
+set -eu
+cd "$(dirname "$0")/.."
+export TEST_PORTABLE=1
+
+# Each worker imports the service anew, so these tests compute more than they wait: 3 processes fill 2 cores.
+# What is left out is lost there (docs/platforms.md): the programs of a supervisor that is killed with its workers.
+.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder \
+    tests/process/test_drain.py tests/process/test_kills.py tests/process/test_leases.py tests/process/test_poison.py \
+    tests/process/test_programs.py tests/process/test_restarts.py tests/process/test_suspects.py \
+    tests/e2e/test_demo.py::test_every_figure_is_as_the_article_says \
+    --deselect "tests/process/test_programs.py::test_programs_end_with_their_worker_unless_they_say_so[pg${TEST_PG:-18}-all killed]" \
+    "$@"
