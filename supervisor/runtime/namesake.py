@@ -17,7 +17,7 @@ Elsewhere: the second name and the hook (pg_supervisor/); the names (public.py);
 import os
 import sys
 from importlib import import_module
-from importlib.machinery import PathFinder
+from importlib.machinery import PathFinder, SourceFileLoader
 from types import ModuleType
 
 from supervisor.runtime.pid1 import obey_early
@@ -56,6 +56,8 @@ def complete(package: ModuleType) -> None:
     package.__class__ = _Unloaded
     if not theirs:
         _load(package)
+    elif package.__spec__ is not None:  # supervisord finds its data files through this loader; we do not
+        package.__spec__.loader = SourceFileLoader(package.__name__, os.path.join(theirs[0], "__init__.py"))
 
 
 def is_complete(package: ModuleType) -> bool:

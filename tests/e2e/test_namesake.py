@@ -104,6 +104,7 @@ class Machine(NewUser):
     def supervising(self, command: str) -> Iterator[None]:
         """Let supervisord run *command*, and ask supervisorctl about it."""
         (self.directory / "supervisord.conf").write_text(CONFIGURATION.format(port=free_port(), command=command))
+        assert "[supervisord]" in self.types("echo_supervisord_conf").stdout
         with self.running("supervisord -c supervisord.conf", until="jobs entered RUNNING state"):
             assert "RUNNING" in self.types("supervisorctl -c supervisord.conf status").stdout
             yield
