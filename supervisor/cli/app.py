@@ -7,6 +7,7 @@ Always true: an expected failure prints one line on stderr and sets its exit cod
 prints a traceback. An address given as an option does not stay on the command line, where `ps` shows it to every user.
 """
 
+import io
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -47,6 +48,7 @@ from supervisor.cli.story import story
 from supervisor.cli.try_job import try_
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
+from supervisor.runtime.platform.windows import is_windows
 from supervisor.runtime.secrets import mask
 
 _SECTIONS = {
@@ -181,14 +183,18 @@ def main(words: Sequence[str] | None = None, program: str = "supervisor") -> Non
         words: The words of the command line; those of this process if not given.
         program: What the user has typed before them.
     """
-    _hide_addresses()
+    if not is_windows():  # it cannot replace a process
+        _hide_addresses()
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
     sys.exit(run(words, program))
 
 
 def run(words: Sequence[str] | None, program: str) -> int:
     """Run one command and return its exit code. See `main`."""
     try:
-        code = app(args=words, prog_name=program, standalone_mode=False)
+        # On Windows, typer would replace $NAME, %NAME%, ~ and * in each word, even in a payload.
+        code = app(args=words, prog_name=program, standalone_mode=False, windows_expand_args=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else exit_codes.OK
     except _ParserError as error:

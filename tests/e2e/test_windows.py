@@ -106,6 +106,18 @@ def test_results(supervisor_db):
 def test_an_application_whose_service_runs_elsewhere(supervisor_db):
     with supervisor_service(database_url=supervisor_db, application_service=False) as service:
         assert service.database_url
+
+def test_the_app_for_django():
+    import django
+    from django.conf import settings
+    from django.core.management import load_command_class
+
+    apps = ["supervisor.django", *(f"django.contrib.{{name}}" for name in ("admin", "auth", "contenttypes"))]
+    database = dict(ENGINE="django.db.backends.postgresql")
+    settings.configure(INSTALLED_APPS=apps, DATABASES=dict(default=database), TIME_ZONE="UTC")
+    django.setup()
+    from supervisor.django import Backend, job_atomic, task
+    assert load_command_class("supervisor.django", "supervisor")
 """
 
 
@@ -113,7 +125,7 @@ def test_an_application_enqueues_waits_and_tests(python: Python, windows: dict[s
     (tmp_path / "test_jobs.py").write_text(TESTS)
     assert "set SUPERVISOR_TEST_DATABASE_URL" in python("-m", "pytest", "-k", "results", "--tb=line", code=1).stdout
     windows["SUPERVISOR_TEST_DATABASE_URL"] = windows.pop("SUPERVISOR_DATABASE_URL")
-    assert " 3 passed " in python("-m", "pytest").stdout
+    assert " 4 passed " in python("-m", "pytest").stdout
 
 
 COMMANDS: Final = """
@@ -131,6 +143,23 @@ def ends(python: Python, *lines: str) -> dict[str, tuple[int, str]]:
     """Run the commands in one process. Returns the exit code and the errors of each."""
     said = re.findall(r"(.*?)<(\d+)>", python("-c", COMMANDS, *lines).stderr, re.DOTALL)
     return {line: (int(code), errors) for line, (errors, code) in zip(lines, said, strict=True)}
+
+
+def test_the_commands_that_talk_to_the_database_work(python: Python, db: Database) -> None:
+    payload = json.dumps({"text": TEXT}, ensure_ascii=False)
+    lines = [
+        "--help", "migrate", "migrate --sql", f"enqueue fails '{payload}'", f"try echo '{payload}'", "status",
+        "jobs list", "jobs show 1", "jobs story 1", "jobs logs 1", "jobs cancel 1 --yes", "jobs failures",
+        "jobs retry 1 --yes", "queues pause default", "queues resume default", "queues list", "needs list",
+        "schedules list", "outbox status", "keys list", "signal paid",
+        "database", "database --psql", "files",
+    ]  # fmt: skip
+    ended = ends(python, *lines)
+    failures = "".join(f"{line}: {errors}" for line, (code, errors) in ended.items() if code)
+    assert not failures, failures
+
+    shown = python("-m", "supervisor", "jobs", "show", "1", "--json", "--database-url", db.conninfo).stdout
+    assert TEXT in json.dumps(json.loads(shown.encode("cp1252")), ensure_ascii=False)
 
 
 def test_the_doctor_examines_the_database(python: Python) -> None:
