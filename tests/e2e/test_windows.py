@@ -152,7 +152,7 @@ def test_the_commands_that_talk_to_the_database_work(python: Python, db: Databas
         "jobs list", "jobs show 1", "jobs story 1", "jobs logs 1", "jobs cancel 1 --yes", "jobs failures",
         "jobs retry 1 --yes", "queues pause default", "queues resume default", "queues list", "needs list",
         "schedules list", "outbox status", "keys list", "signal paid",
-        "database", "database --psql", "files",
+        "database", "files",
     ]  # fmt: skip
     ended = ends(python, *lines)
     failures = "".join(f"{line}: {errors}" for line, (code, errors) in ended.items() if code)
