@@ -17,9 +17,9 @@ import pytest
 REMEDY: Final = "make test-tools"
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests of TEST_ONLY. Each of its lines is the id of a test, or the path of a file."""
-    if not (file := os.environ.get("TEST_ONLY")):
+    if not (file := os.environ.get("TEST_ONLY")) or config.getoption("lf", False):  # --last-failed has chosen already
         return
     wanted = set(Path(file).read_text().splitlines())
     names = {item: {item.nodeid, item.nodeid.partition("::")[0]} for item in items}

@@ -39,6 +39,8 @@ def test_the_last_lines_name_the_command_of_ci_which_then_runs_the_rest(tmp_path
     assert f"\n{command.split()[1]}:\n" in (ROOT / "Makefile").read_text()
 
     assert " 2 failed in " in pytest_in(tmp_path, "-n1", TEST_ONLY=str(listed), CI="true")[-1]
+    listed.write_text("test_some.py::test_runs\n" + listed.read_text())
+    assert " 2 failed" in pytest_in(tmp_path, "--last-failed", TEST_ONLY=str(listed), CI="true")[-1]
 
 
 def test_a_listed_test_that_does_not_exist_is_not_passed_over(tmp_path: Path) -> None:
