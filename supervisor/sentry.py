@@ -112,7 +112,8 @@ def _start_span(job: Job) -> Any:
     sdk.get_isolation_scope().set_new_propagation_context()
     if _HAS_TRANSACTIONS:
         span = sdk.start_transaction(sdk.continue_trace(incoming, _OPERATION, job.kind, "task", _ORIGIN))
-        span.update_data(facts)
+        for name, value in facts.items():
+            span.set_data(name, value)
         return span
     if incoming:
         sdk.continue_trace(incoming)
@@ -141,6 +142,9 @@ def _describe(scope: Scope, job: Job) -> None:
 
 def _capture(job: Job, error: BaseException) -> None:
     if not _is_on():
+        return
+    # All jobs of a batch may fail by one error. Version 2 of the SDK drops a repeated one only within a thread or task.
+    if vars(error).setdefault("_sent_to_sentry_for", job.id) != job.id:
         return
     scope = _scopes.get({}).get(job.id)
     if scope is None:  # the payload did not fit, so the handler was not called

@@ -15,8 +15,9 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from sqlalchemy import __version__
 from sqlalchemy.engine import Connection as Plain
 from sqlalchemy.exc import UnboundExecutionError
 
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows, Statement
 
 T = TypeVar("T")
+
+_IS_1_4: Final = __version__.startswith("1.")
 
 
 def adapt(conn: object) -> SqlAlchemyAdapter | SqlAlchemyAsyncAdapter | None:
@@ -75,7 +78,18 @@ def _usable(conn: Any, sync: Any) -> Any:
             ) from None
     if dialect != "postgresql":
         raise InvalidJob("conn", f"is a SQLAlchemy connection to {dialect}: must be PostgreSQL")
+    if _IS_1_4 and _commits_by_text(sync):
+        raise InvalidJob(
+            "conn",
+            "is in the autocommit mode of SQLAlchemy 1.4, which would not commit the call: make it in `with "
+            "conn.begin():`",
+        )
     return conn
+
+
+def _commits_by_text(sync: Any) -> bool:
+    """Whether SQLAlchemy 1.4 commits only what looks like a write. It would roll back our calls of functions."""
+    return not sync.in_transaction() and bool(sync.autocommit if hasattr(sync, "get_bind") else not sync._is_future)
 
 
 class SqlAlchemyAdapter(SyncAdapter):

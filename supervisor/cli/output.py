@@ -58,6 +58,12 @@ class _Console(Console):
     def render_str(self, text: str, **options: Any) -> Text:
         return super().render_str("\n".join(map(clean, text.split("\n"))), **options)
 
+    def print(self, *objects: Any, **options: Any) -> None:
+        try:
+            super().print(*objects, **options)
+        except BrokenPipeError:  # rich before 13.8 does not call on_broken_pipe
+            reader_gone()
+
     def on_broken_pipe(self) -> None:
         reader_gone()
 

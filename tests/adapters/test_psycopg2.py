@@ -1,5 +1,8 @@
 """What is special to psycopg2. test_every_connection.py runs each function on its connections."""
 
+import os
+import subprocess
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,8 +18,8 @@ from supervisor.model import handler as handler_module
 from supervisor.testing import drain, survives
 from tests.db.shared import shares_db
 from tests.support.database import Database
-from tests.support.libraries import both
-from tests.support.packages import psycopg2
+from tests.support.libraries import both, url
+from tests.support.packages import PSYCOPG2, beside, psycopg2
 
 pytestmark = shares_db
 
@@ -200,3 +203,37 @@ def test_tests_run_jobs_in_its_transaction(shop: Database, connect: Connect, mon
     assert survives(conn, steps)
     conn.rollback()
     assert shop.rows("select from supervisor.jobs") == []
+
+
+ON_SQLALCHEMY_1_4 = """
+import sys
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
+from supervisor import enqueue
+from supervisor.errors import InvalidJob
+
+engine = create_engine(sys.argv[1])
+with Session(engine) as session:
+    enqueue(session, "mail", {"user_id": 1})
+    session.commit()
+    enqueue(session, "mail", {"user_id": 2})
+with engine.begin() as conn:
+    enqueue(conn, "mail", {"user_id": 3})
+for conn in (engine.connect(), Session(engine, autocommit=True)):
+    try:
+        enqueue(conn, "mail", {"user_id": 4})
+    except InvalidJob as error:
+        print(error)
+"""
+
+
+def test_sqlalchemy_1_4_loses_no_job(shop: Database) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", ON_SQLALCHEMY_1_4, url(shop, "psycopg2").render_as_string(hide_password=False)],
+        env={**os.environ, "PYTHONPATH": f"{beside('sqlalchemy==1.4.54')}:{beside(PSYCOPG2)}"},
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert done.stdout.count("autocommit mode of SQLAlchemy 1.4") == 2, done.stderr
+    assert both(shop)[1] == [1, 3]

@@ -25,7 +25,7 @@ MOST = 24_000
 
 @pytest.fixture
 def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., AbstractAsyncContextManager[Client]]:  # noqa: F811
-    from mcp import Client, StdioServerParameters
+    from mcp import Client, StdioServerParameters, stdio_client
 
     monkeypatch.setattr("uvloop.Loop.subprocess_exec", warm.subprocess_exec)
     of_operator, of_reader = (logins.as_documented(cli.env, [command]) for command in ("mcp", "status"))
@@ -33,7 +33,7 @@ def assistant(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Abstra
     def connect(*words: str) -> Client:
         command = ["-m", "supervisor", "mcp", *words]
         env = of_operator if "operator" in words else of_reader
-        return Client(StdioServerParameters(command=sys.executable, args=command, env=env, cwd=ROOT))
+        return Client(stdio_client(StdioServerParameters(command=sys.executable, args=command, env=env, cwd=ROOT)))
 
     return connect
 

@@ -98,7 +98,7 @@ class QueueSubscription:
             channel = self._channel = await connection.channel()
             await channel.set_qos(prefetch_count=PREFETCH)
             channel.close_callbacks.add(self._closed)
-            (await channel.get_underlay_channel()).on_consumer_cancel_callbacks.add(self._cancelled)
+            _on_cancel(await channel.get_underlay_channel(), self._cancelled)
         queue = await channel.get_queue(self._name, ensure=False)
         self._consumed = True  # set it first: the end of the subscription may be reported before `consume` returns
         try:
@@ -136,3 +136,19 @@ class QueueSubscription:
         self._consumed = False
         self._away(reason)
         self._lost.set()
+
+
+def _on_cancel(channel: Any, callback: Callable[[object], None]) -> None:
+    """Have *callback* called when the server cancels a consumer of aiormq's *channel*."""
+    if hasattr(channel, "on_consumer_cancel_callbacks"):
+        channel.on_consumer_cancel_callbacks.add(callback)
+        return
+
+    class Consumers(dict[str, Any]):
+        """Older releases only take the consumer out of this dict."""
+
+        def pop(self, tag: str, /, *default: Any) -> Any:
+            callback(tag)
+            return super().pop(tag, *default)
+
+    channel.consumers = Consumers(channel.consumers)
