@@ -17,7 +17,7 @@ help: ## Show this list
 	@echo "make test    run the tests on real PostgreSQL servers (16 and 18 are brought along); skip those that lack a program"
 	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
-	@echo "make lowest  run jobs with the lowest releases of all dependencies that pyproject.toml allows"
+	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
@@ -58,7 +58,7 @@ check:
 
 lowest:
 	@sh scripts/venv.sh dev
-	@sh scripts/lowest.sh
+	@sh scripts/lowest.sh $(ARGS)
 
 .PHONY: debezium debezium-download
 debezium: debezium-download

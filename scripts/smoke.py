@@ -40,7 +40,10 @@ KINDS = ("smoke.async", "smoke.thread", "smoke.written")
 EACH = 20
 DEADLINE_S = 60.0
 # These modules import an optional library, or run a program when they are imported.
-LEFT_OUT = ("supervisor.adapters.", "supervisor.django", "supervisor.sqlalchemy", "supervisor.testing.pytest")
+LEFT_OUT = (
+    "supervisor.adapters.", "supervisor.django", "supervisor.pydantic_ai", "supervisor.sqlalchemy",
+    "supervisor.testing.pytest",
+)  # fmt: skip
 
 
 def import_all() -> int:
