@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test check lowest chaos mixer bench docs lock release clean deploy-tools
+.PHONY: help demo run test check lowest portable chaos mixer bench docs lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -18,6 +18,7 @@ help: ## Show this list
 	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
+	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
@@ -59,6 +60,10 @@ check:
 lowest:
 	@sh scripts/venv.sh dev
 	@sh scripts/lowest.sh $(ARGS)
+
+portable:
+	@sh scripts/venv.sh dev
+	@sh scripts/portable.sh $(ARGS)
 
 .PHONY: debezium debezium-download
 debezium: debezium-download
