@@ -1,6 +1,7 @@
 """The service's own connections prepare statements once, and never wait for an abandoned answer."""
 
 import asyncio
+import gc
 import select
 import time
 from typing import Any
@@ -106,6 +107,28 @@ async def test_a_cancellation_that_comes_with_the_answer_is_not_lost(db: Databas
         assert conn.closed or (await (await conn.execute("select 7")).fetchall()) == [(7,)]
 
 
+async def test_a_cancellation_is_not_lost_at_any_point_of_connecting(db: Database) -> None:
+    """A service that was stopped during its start once ran on for ever."""
+    connected = asyncio.Event()
+
+    async def use() -> None:
+        async with await connect(db):
+            connected.set()
+            await asyncio.Event().wait()
+
+    turns = 0
+    while not connected.is_set():
+        turns += 1
+        using = asyncio.create_task(use())
+        for _ in range(turns):
+            time.sleep(0.002)  # so that the server's answer is there at most turns
+            await asyncio.sleep(0)
+        using.cancel()
+        await asyncio.wait([using], timeout=10)
+        assert using.cancelled(), f"after {turns} turns of the loop"
+    gc.collect()  # older drivers leave a half-open connection to this, and the server would wait for it
+
+
 async def test_a_wait_for_notifications_ends_at_its_timeout(db: Database) -> None:
     async with await connect(db) as conn, asyncio.timeout(10):
         assert [notice async for notice in conn.notifies(timeout=0.01)] == []
@@ -116,7 +139,7 @@ async def test_a_block_that_is_cancelled_at_its_start_leaves_nothing_open(db: Da
         async with async_transaction(conn):
             await asyncio.Event().wait()
 
-    async with await db.aconnect(autocommit=False) as conn:
+    async with await AsyncServerConnection.connect(db.conninfo) as conn:
         using = asyncio.create_task(use())
         await asyncio.sleep(0)
         using.cancel()

@@ -8,25 +8,25 @@ Elsewhere: the connections that use this (server_choice.py, service_connection.p
 
 import asyncio
 import sys
+from collections.abc import Generator
 from typing import Any, Final, TypeVar, cast
 
 from psycopg import waiting
-from psycopg.abc import PQGen
 
-T = TypeVar("T")
+G = TypeVar("G", bound=Generator[Any, Any, Any])
 
 DRIVER_LOSES_CANCELLATIONS: Final = sys.version_info < (3, 12) and hasattr(waiting, "wait_for")
 
 
-def cancellable(gen: PQGen[T]) -> PQGen[T]:
+def cancellable(gen: G) -> G:
     """The driver's generator *gen*, but it raises CancelledError after a wait that has dropped a cancellation."""
-    return cast("PQGen[T]", _Cancellable(gen))
+    return cast("G", _Cancellable(gen))
 
 
 class _Cancellable:
     """Unlike a generator it can go on after it has raised: the driver then waits for the cancelled statement to end."""
 
-    def __init__(self, gen: PQGen[Any]) -> None:
+    def __init__(self, gen: Generator[Any, Any, Any]) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._gen = gen

@@ -114,6 +114,10 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
 
     if DRIVER_LOSES_CANCELLATIONS:
 
+        @classmethod
+        def _connect_gen(cls, *args: Any, **options: Any) -> Any:
+            return cancellable(super()._connect_gen(*args, **options))
+
         async def wait(self, gen: PQGen[Any], *limits: Any, **named: Any) -> Any:
             """Wait as the driver does, but lose no cancellation."""
             return await super().wait(cancellable(gen), *limits, **named)
