@@ -31,11 +31,9 @@ from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
 from supervisor.cli.error_report import report, report_fault, say
 from supervisor.cli.failures import failures
 from supervisor.cli.files import files
-from supervisor.cli.job_commands import CancelCommand, ReleaseOrderCommand, RescheduleCommand, RetryCommand
 from supervisor.cli.job_logs import logs
 from supervisor.cli.jobs import list_, show
-from supervisor.cli.matching_jobs import JobCommand
-from supervisor.cli.mcp import mcp
+from supervisor.cli.mcp import mcp_command
 from supervisor.cli.migrate import migrate
 from supervisor.cli.queues import list_ as list_queues
 from supervisor.cli.queues import pause, resume, set_, unset
@@ -46,6 +44,7 @@ from supervisor.cli.status import status
 from supervisor.cli.steps import answer, signal
 from supervisor.cli.story import story
 from supervisor.cli.try_job import try_
+from supervisor.control.jobs import COMMANDS
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.windows import is_windows
@@ -67,7 +66,7 @@ class _CommandLine(GroupWithEnvFile):
 
 
 app = typer.Typer(name="supervisor", cls=_CommandLine, no_args_is_help=True, pretty_exceptions_enable=False)
-jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs; retry, cancel or reschedule them.")
+jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs, and give commands for them.")
 
 queues = typer.Typer(
     name="queues",
@@ -103,7 +102,7 @@ def _root(
 
 _commands: tuple[Callable[..., None], ...] = (
     run_service, migrate, database, enqueue, signal, status, slots, doctor, dashboard, relay, consume, drain, demo,
-    mcp, files,
+    mcp_command(app), files,
 )  # fmt: skip
 for _command in _commands:
     app.command()(_command)
@@ -111,14 +110,8 @@ app.command("try")(try_)
 jobs.command("list")(list_)
 for _command in (show, story, logs, answer, failures):
     jobs.command()(_command)
-_job_commands: dict[str, type[JobCommand]] = {
-    "retry": RetryCommand,
-    "cancel": CancelCommand,
-    "reschedule": RescheduleCommand,
-    "release-order": ReleaseOrderCommand,
-}
-for _name, _kind in _job_commands.items():
-    jobs.command(_name)(command(_kind))
+for _kind in COMMANDS:
+    jobs.command(_kind.name)(command(_kind))
 app.add_typer(jobs)
 outbox = typer.Typer(
     name="outbox", no_args_is_help=True, help="List the events of the outbox; replay or drop parked ones; use Debezium."

@@ -1,20 +1,20 @@
 """The common part of all commands for many jobs: shared options, dry run, confirmation, output and exit code.
 
-    command line --> a command's own options -> JobCommand
-                 --> JobSelection ------------> ids or a filter    --dry-run: print how many jobs match, do nothing
+    command line --> a command's own options -> CommandForm
+                 --> ids, or the filter's options                  --dry-run: print how many jobs match, do nothing
                  --> How                              |
                                                       '-- confirmation, batches --> output and exit code
 
-Always true: the class of a command defines only its texts, its job states and its own options. All commands share the
-other options and ask for a confirmation in the same way. A command fails exactly if it did not change a job that was
-given by id, or left a job alone.
+Always true: a command takes either ids or a filter. All commands share these options and ask for a confirmation in the
+same way. A command fails exactly if it did not change a job that was given by id, or left a job alone.
 
-Elsewhere: the commands (job_commands.py); which jobs (selection.py); confirmation and batches (matching_jobs.py).
+Elsewhere: the commands (control/jobs.py); their own options and output (job_commands.py); the filter (selection.py);
+confirmation and progress (matching_jobs.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from inspect import Parameter, Signature, signature
 from typing import Annotated, Any, TypeVar
@@ -22,13 +22,17 @@ from typing import Annotated, Any, TypeVar
 import typer
 
 from supervisor.cli import plan
-from supervisor.cli.error_report import say
-from supervisor.cli.matching_jobs import JobCommand, MatchingJobs, carry_out, look
+from supervisor.cli.error_report import say, wrong_use
+from supervisor.cli.job_commands import FORMS, CommandForm
+from supervisor.cli.matching_jobs import carry_out, in_words, look
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
-from supervisor.cli.selection import JobSelection, choices
+from supervisor.cli.selection import chosen, filter_options, option_of
+from supervisor.control.commands import JobCommand
+from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.runtime import exit_codes
 
 _NAMED = 10
+_IDS = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="The jobs.", show_default=False)]
 
 T = TypeVar("T")
 
@@ -46,16 +50,16 @@ class How:
 
 
 def command(kind: type[JobCommand]) -> Callable[..., None]:
-    """Make the function for the command line from *kind*. It has the shared options and the command's own ones.
-
-    The docstring of *kind* is the command's help text.
-    """
+    """Make the function for the command line from *kind*. It has the shared options and the command's own ones."""
+    form = FORMS.get(kind)
 
     def run(**options: Any) -> None:
-        _give(_made(kind, options), _made(JobSelection, options), _made(How, options))
+        _give(_made(form, options) if form else CommandForm(kind()), _jobs(kind, options), _made(How, options))
 
+    ids = Parameter("ids", Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=_IDS)
+    own = _parameters(form).values() if form else ()
     run.__doc__ = kind.__doc__
-    vars(run)["__signature__"] = Signature(list(_options(kind)))
+    vars(run)["__signature__"] = Signature([ids, *own, *filter_options(kind.statuses), *_parameters(How).values()])
     return run
 
 
@@ -68,64 +72,50 @@ def _made(part: type[T], options: Mapping[str, Any]) -> T:
     return part(**{name: options[name] for name in _parameters(part) if name in options})
 
 
-def _options(kind: type[JobCommand]) -> Iterator[Parameter]:
-    states = choices(kind.statuses)
-    selecting = dict(_parameters(JobSelection))
-    yield selecting.pop("ids")
-    if "dead" not in kind.statuses:
-        del selecting["failure"]
-    yield from _parameters(kind).values()
-    status = selecting.pop("status")
-    if len(states) > 1:
-        again = "; repeatable" if len(kind.statuses) > 1 else ""
-        help_text = f"{', '.join(states[:-1])} or {states[-1]}{again}."
-        option = typer.Option("--status", "-s", help=help_text, show_default=False)
-        yield status.replace(annotation=Annotated[list[str] | None, option])
-    yield from selecting.values()
-    yield from _parameters(How).values()
+def _jobs(kind: type[JobCommand], options: Mapping[str, Any]) -> Selection | list[int]:
+    """The ids that the options give, or their filter. Without --status, it reaches all that the command can change."""
+    if any(options[name] not in (None, []) for name in CONDITIONS) == bool(options["ids"]):
+        raise wrong_use("[ID]...", f"or a filter ({', '.join(map(option_of, CONDITIONS))}) is needed, and not both")
+    if options["ids"]:
+        return sorted(set(options["ids"]))
+    return chosen(options, lambda values: kind.select({"status": kind.statuses, **values}))
 
 
-def _give(given: JobCommand, selection: JobSelection, how: How) -> None:
+def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import load
 
-    ids, wanted = selection.ids, selection.filter(given.statuses)
-    unplanned: set[int] = set()
+    given, unplanned = form.command, set[int]()
     if how.plan is not None and not how.dry_run:
         planned = plan.read(how.plan)
-        if wanted is None:
-            ids, unplanned = sorted(planned.intersection(ids or ())), set(ids or ()) - planned
+        if isinstance(jobs, list):
+            jobs, unplanned = sorted(planned.intersection(jobs)), set(jobs) - planned
         else:
-            wanted = replace(wanted, among=planned)
+            jobs = replace(jobs, among=tuple(sorted(planned)))
     settings = load(database_url=how.database_url, schema=how.schema)
-    if how.dry_run and wanted is not None:
-        _say_found(given, look(settings, wanted, how.plan), as_json=how.as_json)
+    if how.dry_run and isinstance(jobs, Selection):
+        found = look(settings, jobs, how.plan)
+        if how.as_json:
+            output.print_json({"jobs": found.total, "more": found.more, "first": found.ids})
+        else:
+            output.console().print(f"would {given.verb} {in_words(found)}", style="yellow")
         return
-    if not how.dry_run and given.instead(settings, ids, wanted, as_json=how.as_json):
+    if not how.dry_run and form.instead(settings, jobs, as_json=how.as_json):
         return
-    missing = sorted(unplanned.union(carry_out(given, settings, ids, wanted, yes=how.yes, dry_run=how.dry_run)))
-    if how.plan is not None and how.dry_run:
-        plan.write(how.plan, sorted(set(ids or ()).difference(missing, given.left)))
+    answer = carry_out(given, settings, jobs, yes=how.yes, dry_run=how.dry_run)
+    missing = sorted(unplanned.union(answer.missing))
+    if how.plan is not None and how.dry_run and isinstance(jobs, list):
+        plan.write(how.plan, sorted(set(jobs).difference(missing, answer.left)))
     if how.as_json:
-        output.print_json({**given.document(), "missing": missing})
+        output.print_json({**form.document(answer), "missing": missing})
     else:
-        given.tell(output.console())
-        if given.left:
-            say(f"left alone: {_some(given.left)}: {given.why_left}")
+        form.tell(output.console(), answer)
+        if answer.left:
+            say(f"left alone: {_some(answer.left)}: {given.why_left}")
         if missing:
             say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(missing)}")
-    if missing or given.left:
+    if missing or answer.left:
         raise typer.Exit(exit_codes.FAILED)
-
-
-def _say_found(given: JobCommand, found: MatchingJobs, *, as_json: bool) -> None:
-    """Print which jobs match the filter, for --dry-run."""
-    from supervisor.cli import output
-
-    if as_json:
-        output.print_json({"jobs": found.total, "more": found.more, "first": found.first})
-    else:
-        output.console().print(f"would {given.word} {found.words}", style="yellow")
 
 
 def _some(ids: list[int]) -> str:

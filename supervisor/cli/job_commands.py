@@ -1,37 +1,30 @@
-"""`supervisor jobs retry`, `cancel`, `reschedule` and `release-order`: what each does to a batch, and what it prints.
+"""`supervisor jobs retry`, `cancel` and the others: the options that only one of them has, and what each prints.
 
-Always true: a command counts what the database answers for each batch. So it reports what was done, not what was asked
-for.
+A command of control/jobs.py needs nothing here unless it has options of its own.
 
-Elsewhere: shared options and exit codes (bulk_command.py); how a command is applied to many jobs (matching_jobs.py);
-the statements (db/queries/job_commands.py).
+Elsewhere: shared options and exit codes (bulk_command.py); confirmation and progress (matching_jobs.py).
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from supervisor.cli import trial
 from supervisor.cli.error_report import wrong_use
-from supervisor.cli.matching_jobs import Answered, JobCommand
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
+from supervisor.control.jobs import GRACE_S, MAX_GRACE_S, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
 from supervisor.runtime.formatting import ago, count, length
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.job_commands import Moved
-    from supervisor.db.queries.operator import Filter
+    from supervisor.control.commands import Answer, JobCommand
+    from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
-_GRACE_S = 5.0
-_LONGEST_GRACE_S = 86400.0
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
 _AFTER_WAIT = {
@@ -43,17 +36,30 @@ _AFTER_WAIT = {
 }
 
 
-class RetryCommand(JobCommand):
-    """Put dead or cancelled jobs back into their queues, with their counts reset.
+class CommandForm:
+    """One call of a command: it reads the command's own options, and prints its answer."""
 
-    A job with steps goes on after the steps that it has finished.
-    """
+    def __init__(self, command: JobCommand) -> None:
+        self.command = command
 
-    word = "retry"
-    statuses = ("dead", "cancelled")
-    unfit = "neither dead nor cancelled"
-    why_left = "a queued or running job holds their unique key; cancel that one first"
+    def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
+        """Do something else with the jobs, if an option says so. Return whether that was done."""
+        return False
 
+    def document(self, answer: Answer) -> dict[str, Any]:
+        """The answer for programs, as JSON."""
+        return {self.command.past.lower(): answer.done, **({"left": answer.left} if self.command.why_left else {})}
+
+    def summary(self, answer: Answer) -> str:
+        """The answer for people, as one line."""
+        return f"{count(answer.done)} {self.command.did}"
+
+    def tell(self, out: Console, answer: Answer) -> None:
+        """Print the answer for people."""
+        out.print(self.summary(answer), style="green" if answer.done + answer.asked else "yellow")
+
+
+class _RetryForm(CommandForm):
     def __init__(
         self,
         from_: Annotated[
@@ -79,48 +85,30 @@ class RetryCommand(JobCommand):
             ),
         ] = None,
     ) -> None:
-        from supervisor.db.queries.job_commands import Start
-
-        super().__init__()
+        super().__init__(RetryJobs(from_, from_start))
         if from_ is not None and from_start:
             raise wrong_use("--from", "and --from-start: give one of the two")
         if sum((rehearse is not None, canary is not None, from_ is not None or from_start)) > 1:
             raise wrong_use("--rehearse", ", --canary and --from: give one of them")
         self._rehearse = rehearse
         self._canary = None if canary is None else read_share(canary)
-        self._start = Start(from_) if from_ is not None or from_start else None
-        self._retried = 0
 
-    def instead(self, settings: Settings, ids: list[int] | None, wanted: Filter | None, *, as_json: bool) -> bool:
+    def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""
         if self._rehearse is not None:
-            trial.rehearse(settings, ids, wanted, self._rehearse, as_json=as_json)
+            trial.rehearse(settings, jobs, self._rehearse, as_json=as_json)
         elif self._canary is not None:
-            trial.canary(settings, ids, wanted, self._canary, as_json=as_json)
+            trial.canary(settings, jobs, self._canary, as_json=as_json)
         return self._rehearse is not None or self._canary is not None
 
-    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
-        from supervisor.db.queries import job_commands
+    def document(self, answer: Answer) -> dict[str, Any]:
+        return {"retried": answer.done, "unique_key_taken": answer.left}
 
-        back, taken = yield from job_commands.retry(schema, batch, self._start)
-        self._retried += len(back)
-        self.left += taken
-        return Answered(back, taken)
-
-    def document(self) -> dict[str, Any]:
-        return {"retried": self._retried, "unique_key_taken": self.left}
-
-    def tell(self, out: Console) -> None:
-        out.print(f"{count(self._retried)} put back", style="green" if self._retried else "yellow")
+    def summary(self, answer: Answer) -> str:
+        return f"{count(answer.done)} put back"
 
 
-class CancelCommand(JobCommand):
-    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop."""
-
-    word = "cancel"
-    statuses = ("queued", "running")
-    unfit = "neither queued nor running"
-
+class _CancelForm(CommandForm):
     def __init__(
         self,
         force: Annotated[
@@ -131,42 +119,26 @@ class CancelCommand(JobCommand):
             typer.Option(metavar="LENGTH", help="With --force: how long a handler may take to stop (default: 5s)."),
         ] = None,
     ) -> None:
-        super().__init__()
         if grace is not None and not force:
             raise wrong_use("--grace", "needs --force: without it no worker is killed")
-        patience_s = _GRACE_S if grace is None else read_length("--grace", grace, _LONGEST_GRACE_S)
-        self._kill_s = patience_s if force else None
-        self._became: Counter[str] = Counter()
+        patience_s = GRACE_S if grace is None else read_length("--grace", grace, MAX_GRACE_S)
+        super().__init__(CancelJobs(patience_s if force else None))
+        self._within = f" within {length(patience_s)}" if force else ""
 
-    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
-        from supervisor.db.queries import job_commands
+    def document(self, answer: Answer) -> dict[str, Any]:
+        return {"cancelled": answer.done, "asked": answer.asked}
 
-        done = yield from job_commands.cancel(schema, batch, kill_s=self._kill_s)
-        self._became.update(done.values())
-        return Answered(done)
-
-    def document(self) -> dict[str, Any]:
-        return {"cancelled": self._became["cancelled"], "asked": self._became["asked"]}
-
-    def tell(self, out: Console) -> None:
-        cancelled, asked = self._became["cancelled"], self._became["asked"]
-        stopping = f", {count(asked)} running and asked to stop" if asked else ""
-        if asked and self._kill_s is not None:
-            stopping += f" within {length(self._kill_s)}"
-        out.print(f"{count(cancelled)} cancelled{stopping}", style="green" if cancelled + asked else "yellow")
+    def summary(self, answer: Answer) -> str:
+        stopping = f", {count(answer.asked)} running and asked to stop{self._within}" if answer.asked else ""
+        return super().summary(answer) + stopping
 
 
-class RescheduleCommand(JobCommand):
-    """Change when queued jobs are due: now, or as --in or --at says. A sleep ends then. Running jobs are left alone."""
-
-    word = "reschedule"
-    statuses = ("queued",)
-    unfit = "not queued"
-
+class _RescheduleForm(CommandForm):
     def __init__(
         self,
         in_: Annotated[
-            str | None, typer.Option("--in", metavar="LENGTH", help="Time from now: 90, 10s, 5m, 1h30m, 2d.")
+            str | None,
+            typer.Option("--in", metavar="LENGTH", help="From now: 90, 10s, 5m, 1h30m, 2d (default: 0)."),
         ] = None,
         at: Annotated[
             str | None, typer.Option(metavar="TIME", help="A point in time: 2030-01-31T09:00:00+01:00.")
@@ -175,31 +147,22 @@ class RescheduleCommand(JobCommand):
         from supervisor.cli.enqueue import point, read_option
         from supervisor.runtime.durations import seconds
 
-        super().__init__()
         if in_ is not None and at is not None:
             raise wrong_use("--in", "and --at: give one of the two")
-        self._delay_s: float | None = None if in_ is None else read_option("--in", in_, seconds)
-        if self._delay_s is not None and self._delay_s > _LONGEST_DELAY_S:
+        delay_s = None if in_ is None else read_option("--in", in_, seconds)
+        if delay_s is not None and delay_s > _LONGEST_DELAY_S:
             raise wrong_use("--in", "is above ten years")
-        self._at: datetime | None = None if at is None else read_option("--at", at, point)
-        self._moved: dict[int, Moved] = {}
+        super().__init__(RescheduleJobs(None if at is None else read_option("--at", at, point), delay_s))
 
-    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
-        from supervisor.db.queries import job_commands
+    def document(self, answer: Answer) -> dict[str, Any]:
+        return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in answer.moved.items()]}
 
-        done = yield from job_commands.reschedule(schema, batch, at=self._at, delay_s=self._delay_s)
-        self._moved.update(done)
-        return Answered(done)
-
-    def document(self) -> dict[str, Any]:
-        return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in self._moved.items()]}
-
-    def tell(self, out: Console) -> None:
-        if 0 < len(self._moved) <= _MOST_LISTED:
-            for job_id, moved in self._moved.items():
+    def tell(self, out: Console, answer: Answer) -> None:
+        if 0 < len(answer.moved) <= _MOST_LISTED:
+            for job_id, moved in answer.moved.items():
                 out.print(f"job {job_id} is due {ago(moved.run_at)}{_AFTER_WAIT[moved.waited_for]}", style="green")
             return
-        every = list(self._moved.values())
+        every = list(answer.moved.values())
         due = f", due {ago(every[0].run_at)}" if every else ""
         out.print(f"{count(len(every))} given another time{due}", style="green")
         if asleep := sum(moved.waited_for == "sleep" for moved in every):
@@ -208,27 +171,17 @@ class RescheduleCommand(JobCommand):
             out.print(f"{count(waiting)} of them go on only if their signal, their jobs or their need is there by then")
 
 
-class ReleaseOrderCommand(JobCommand):
-    """Free the ordering keys that dead jobs hold (on_dead="hold"), so that the next jobs can run."""
-
-    word = "release the keys of"
-    statuses = ("dead",)
-    unfit = "held no ordering key, or not dead"
-
+class _ReleaseOrderForm(CommandForm):
     def __init__(self) -> None:
-        super().__init__()
-        self._released = 0
+        super().__init__(ReleaseOrder())
 
-    def operation(self, schema: str, batch: list[int]) -> Operation[Answered]:
-        from supervisor.db.queries import job_commands
+    def summary(self, answer: Answer) -> str:
+        return f"{count(answer.done)} no longer hold their ordering keys"
 
-        done = yield from job_commands.release_order(schema, batch)
-        self._released += len(done)
-        return Answered(done)
 
-    def document(self) -> dict[str, Any]:
-        return {"released": self._released}
-
-    def tell(self, out: Console) -> None:
-        summary = f"{count(self._released)} no longer hold their ordering keys"
-        out.print(summary, style="green" if self._released else "yellow")
+FORMS: dict[type[JobCommand], type[CommandForm]] = {
+    RetryJobs: _RetryForm,
+    CancelJobs: _CancelForm,
+    RescheduleJobs: _RescheduleForm,
+    ReleaseOrder: _ReleaseOrderForm,
+}

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Decrypt, FailureFilter, JobId, Json, KindFilter, QueueFilter, Schema
-from supervisor.cli.selection import chosen
+from supervisor.cli.options import DatabaseUrl, Decrypt, JobId, Json, Schema
+from supervisor.cli.selection import chosen, with_filter_options
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -23,17 +23,9 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gates import JobGate
     from supervisor.model.forecast import Forecast
 
-STATUSES = ("queued", "running", "done", "dead", "cancelled")
 
-
+@with_filter_options
 def list_(
-    status: Annotated[
-        list[str] | None,
-        typer.Option("--status", "-s", help=f"{', '.join(STATUSES)} or scheduled; repeatable.", show_default=False),
-    ] = None,
-    queue: QueueFilter = None,
-    kind: KindFilter = None,
-    failure: FailureFilter = None,
     limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=10_000, help="Show at most this many jobs.")] = 20,
     before: Annotated[
         int | None,
@@ -42,16 +34,19 @@ def list_(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
+    **filters: Any,
 ) -> None:
     """List jobs, the latest first."""
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.db.queries import dashboard as dashboard_sql
+    from supervisor.control import paging
+    from supervisor.control.selection import select
 
-    wanted = chosen(status, STATUSES, queue, kind, failure)
+    wanted = chosen(filters, select)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
-        found = dashboard_sql.page(conn, settings.schema_, dashboard_sql.Search(wanted), before=before, limit=limit)
+        found = PsycopgAdapter(conn).run(paging.page(settings.schema_, wanted, before=before, limit=limit))
     rows, following = found.rows, found.older
     if as_json:
         output.print_json({"jobs": [asdict(row) for row in rows], "next_before": following})

@@ -21,7 +21,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import StrEnum
 from importlib.util import find_spec
 from pathlib import Path
@@ -61,30 +61,36 @@ class ToolAccess(StrEnum):
     OPERATOR = "operator"
 
 
-def mcp(
-    role: Annotated[
-        ToolAccess, typer.Option(help="reader: only tools that read. operator: also those that change jobs and queues.")
-    ] = ToolAccess.READER,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-) -> None:
-    """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol)."""
-    from supervisor.cli.common import load
-    from supervisor.errors import SettingsInvalid
-    from supervisor.runtime.package import extra_command
+def mcp_command(app: typer.Typer) -> Callable[..., None]:
+    """The command that offers the commands of *app* as tools."""
 
-    if find_spec("mcp") is None:
-        raise SettingsInvalid([f"this command needs the extra mcp: run {extra_command('mcp')}"])
-    load(database_url=database_url, schema=schema)
-    given = {"SUPERVISOR_DATABASE_URL": database_url, "SUPERVISOR_SCHEMA": schema}
-    asyncio.run(_serve(role, {name: value for name, value in given.items() if value is not None}))
+    def mcp(
+        role: Annotated[
+            ToolAccess,
+            typer.Option(help="reader: only tools that read. operator: also those that change jobs and queues."),
+        ] = ToolAccess.READER,
+        database_url: DatabaseUrl = None,
+        schema: Schema = None,
+    ) -> None:
+        """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol)."""
+        from supervisor.cli.common import load
+        from supervisor.errors import SettingsInvalid
+        from supervisor.runtime.package import extra_command
+
+        if find_spec("mcp") is None:
+            raise SettingsInvalid([f"this command needs the extra mcp: run {extra_command('mcp')}"])
+        load(database_url=database_url, schema=schema)
+        given = {"SUPERVISOR_DATABASE_URL": database_url, "SUPERVISOR_SCHEMA": schema}
+        asyncio.run(_serve(app, role, {name: value for name, value in given.items() if value is not None}))
+
+    return mcp
 
 
-async def _serve(role: ToolAccess, environment: Mapping[str, str]) -> None:
+async def _serve(app: typer.Typer, role: ToolAccess, environment: Mapping[str, str]) -> None:
     from mcp.server.stdio import stdio_server
 
     with tempfile.TemporaryDirectory(prefix="supervisor-mcp-") as plans:
-        server = _server(ToolRunner(role, {**os.environ, **environment}, Path(plans)), role)
+        server = _server(ToolRunner(app, role, {**os.environ, **environment}, Path(plans)), role)
         async with stdio_server() as (read, write):
             await server.run(read, write, server.create_initialization_options())
 
@@ -149,13 +155,13 @@ class ToolRunner:
     """Carries out the calls of one assistant.
 
     Args:
+        app: The command line.
         role: What the assistant may do.
         environment: The environment of the commands.
         plans: A directory for the ids that dry runs have shown.
     """
 
-    def __init__(self, role: ToolAccess, environment: Mapping[str, str], plans: Path) -> None:
-        from supervisor.cli.app import app
+    def __init__(self, app: typer.Typer, role: ToolAccess, environment: Mapping[str, str], plans: Path) -> None:
         from supervisor.cli.mcp_tools import CHANGES, READS, tools
 
         offered = READS + CHANGES if role is ToolAccess.OPERATOR else READS

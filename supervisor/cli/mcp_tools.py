@@ -23,12 +23,14 @@ import typer
 from pydantic import BaseModel, ConfigDict, Field, create_model
 from typer.models import ArgumentInfo, ParameterInfo
 
+from supervisor.control.jobs import COMMANDS
+
 READS: Final = (
     "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs failures", "queues list",
     "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
 CHANGES: Final = (
-    "jobs retry", "jobs cancel", "jobs reschedule", "jobs release-order",
+    *(f"jobs {one.name}" for one in COMMANDS),
     "queues pause", "queues resume", "queues set", "queues unset",
     "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
     "needs close", "needs open", "outbox replay", "outbox drop",

@@ -26,14 +26,6 @@ Plan = Annotated[
         show_default=False,
     ),
 ]
-QueueFilter = Annotated[str | None, typer.Option("--queue", help="Only jobs of this queue.", show_default=False)]
-KindFilter = Annotated[str | None, typer.Option("--kind", help="Only jobs of this kind.", show_default=False)]
-FailureFilter = Annotated[
-    str | None,
-    typer.Option(
-        "--failure", metavar="ID", help="Only jobs with this failure (supervisor jobs failures).", show_default=False
-    ),
-]
 RunDir = Annotated[
     str | None, typer.Option(metavar="DIR", help="Directory of the service's run file.", show_default=False)
 ]

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 import typer
 
 from supervisor.cli.error_report import CommandFailed, wrong_use
+from supervisor.control import paging
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
     from supervisor.adapters.psycopg import PsycopgAdapter
-    from supervisor.db.queries.operator import Filter
+    from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
 MOST_REHEARSED = 10_000
@@ -38,32 +39,27 @@ def read_share(text: str) -> float:
     return float(found[1]) / 100
 
 
-def _ids(adapter: PsycopgAdapter, schema: str, ids: list[int] | None, wanted: Filter | None) -> list[int]:
+def _ids(adapter: PsycopgAdapter, schema: str, jobs: Selection | list[int]) -> list[int]:
     """The jobs that the command is about."""
-    from supervisor.db.queries import job_commands
-
-    if wanted is None:
-        return sorted(set(ids or ()))
-    return adapter.run(job_commands.all_matching(schema, wanted))
+    return jobs if isinstance(jobs, list) else adapter.run(paging.count(schema, jobs, kept=None)).ids
 
 
-def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, count: int, *, as_json: bool) -> None:
+def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_json: bool) -> None:
     """Run a sample of the jobs in transactions that are rolled back, and print how they would end."""
     from supervisor import rehearsal
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection
     from supervisor.db.configured_database import database
-    from supervisor.db.queries import job_commands
+    from supervisor.db.queries import failures
 
     schema = settings.schema_
     with database(settings) as url:
         with connection(settings) as conn:
-            adapter = PsycopgAdapter(conn)
-            every = _ids(adapter, schema, ids, wanted)
-            jobs = adapter.run(job_commands.dead_kinds(schema, rehearsal.sample(every, count)))
+            every = _ids(PsycopgAdapter(conn), schema, jobs)
+            sample = failures.dead_kinds(conn, schema, rehearsal.sample(every, count))
         found = rehearsal.rehearse(
-            url, schema, settings.handlers, jobs, statement_timeout_s=settings.statement_timeout_s
+            url, schema, settings.handlers, sample, statement_timeout_s=settings.statement_timeout_s
         )
     alike = rehearsal.grouped(found)
     traces = rehearsal.traces(found)
@@ -82,7 +78,7 @@ def rehearse(settings: Settings, ids: list[int] | None, wanted: Filter | None, c
         raise typer.Exit(exit_codes.FAILED)
 
 
-def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, share: float, *, as_json: bool) -> None:
+def canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_json: bool) -> None:
     """Retry a share of the jobs, then larger shares. Stop when they fail again."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
@@ -93,7 +89,7 @@ def canary(settings: Settings, ids: list[int] | None, wanted: Filter | None, sha
     screen = output.console(stderr=True)
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
-        one = Canary(_ids(adapter, schema, ids, wanted), share)
+        one = Canary(_ids(adapter, schema, jobs), share)
         last_printed = ""
         try:
             while True:

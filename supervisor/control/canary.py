@@ -18,6 +18,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
+from supervisor.control import paging
 from supervisor.db.queries import job_commands as commands
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class Canary:
             self.retried += len(back)
             self.left += len(ids) - len(back)
 
-        yield from commands.for_ids(following, page)
+        yield from paging.batches(schema, following, page)
 
     @property
     def text(self) -> str:

@@ -1,4 +1,4 @@
-"""Cancel or retry jobs from a program, by their ids or by a filter.
+"""The commands for jobs, each as a class for every front end, and as a function for programs.
 
     cancel_jobs(conn, job)                                      # the answer of an enqueue, or an id, or several
     cancel_jobs(conn, queue="bulk", older_than=timedelta(days=1))
@@ -17,27 +17,28 @@ of the transaction.
 Always true: bad input is refused before any statement is sent. A filter never reaches jobs that were enqueued after
 the call began.
 
-Elsewhere: the statements (db/queries/job_commands.py); the same as SQL functions, for other languages
-(db/schema/functions/081_bulk.sql); the command `supervisor jobs cancel` (cli/job_commands.py).
+To add a command, write its class and its function here, and name the class in COMMANDS.
+
+Elsewhere: what commands have in common (commands.py); the statements (db/queries/job_commands.py); the same as SQL
+functions, for other languages (db/schema/functions/081_bulk.sql).
 """
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
-from collections.abc import Coroutine, Iterable
-from dataclasses import replace
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias, overload
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, Unpack, overload
 
 from supervisor import adapters
+from supervisor.control import paging
+from supervisor.control.commands import Answer, JobCommand
+from supervisor.control.selection import JobFilter, Selection, given, with_filter
 from supervisor.db.queries import job_commands as commands
-from supervisor.db.queries.failures import check_failure
-from supervisor.db.queries.operator import Filter
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued, check_seconds
-from supervisor.model.payload import check_key, check_name, encode_value
+from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
 
 if TYPE_CHECKING:
@@ -47,12 +48,10 @@ if TYPE_CHECKING:
 __all__ = ["Cancelled", "Retried", "answer_step", "cancel_jobs", "release_order", "retry_jobs"]
 
 JobsOrIds: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
-Living: TypeAlias = Literal["queued", "running"]
-Ended: TypeAlias = Literal["dead", "cancelled"]
+T = TypeVar("T")
 
 GRACE_S: Final = 5.0
 MAX_GRACE_S: Final = 86_400.0
-MAX_AGE_S: Final = 100 * 366 * 86_400.0
 _NOT_GIVEN: Final = object()
 
 
@@ -81,59 +80,138 @@ class Retried(NamedTuple):
     taken: int
 
 
+@dataclass(frozen=True)
+class RetryJobs(JobCommand):
+    """Put dead or cancelled jobs back into their queues, with their counts reset.
+
+    A job with steps goes on after the steps that it has finished.
+    """
+
+    name = verb = "retry"
+    past = "Retried"
+    did = "put back into the queue"
+    effect = "They go back into their queues, with all their attempts."
+    statuses = ("dead", "cancelled")
+    usual = ("dead",)
+    unfit = "neither dead nor cancelled"
+    why_left = "a queued or running job holds their unique key; cancel that one first"
+
+    from_step: str | None = None
+    from_start: bool = False
+    all_or_none: bool = False  # a unique key that is taken is an error
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        wanted = super().select(values, any_name=any_name)
+        if "failure" not in wanted.conditions:
+            return wanted
+        if "dead" not in wanted.statuses:
+            raise InvalidJob("failure", "is for dead jobs, not for cancelled ones")
+        return replace(wanted, statuses=("dead",))
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        start = commands.Start(self.from_step) if self.from_step is not None or self.from_start else None
+        if self.all_or_none:
+            answer.note(batch, (yield from commands.put_back(schema, batch, start)))
+        else:
+            answer.note(batch, *(yield from commands.retry(schema, batch, start)))
+
+
+@dataclass(frozen=True)
+class CancelJobs(JobCommand):
+    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop."""
+
+    name = verb = "cancel"
+    past = "Cancelled"
+    did = "cancelled"
+    effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
+    statuses = ("queued", "running")
+    unfit = "neither queued nor running"
+
+    kill_s: float | None = None
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
+        answer.note(batch, became, asked=list(became.values()).count("asked"))
+
+
+@dataclass(frozen=True)
+class RescheduleJobs(JobCommand):
+    """Change when queued jobs are due. A sleep ends then. Running jobs are left alone."""
+
+    name = verb = "reschedule"
+    past = "Rescheduled"
+    did = "given another time"
+    effect = "They are due now, unless you give a time. A sleep ends then."
+    statuses = ("queued",)
+    unfit = "not queued"
+
+    at: datetime | None = None
+    delay_s: float | None = None
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        moved = yield from commands.reschedule(schema, batch, at=self.at, delay_s=self.delay_s)
+        answer.moved |= moved
+        answer.note(batch, moved)
+
+
+class ReleaseOrder(JobCommand):
+    """Free the ordering keys that dead jobs hold (on_dead="hold"), so that the next jobs can run."""
+
+    name = "release-order"
+    verb = "release the keys of"
+    past = "Released"
+    did = "no longer holding the ordering key: the next job can run"
+    effect = "The next job of each ordering key runs, although the job before it is dead."
+    statuses = ("dead",)
+    unfit = "held no ordering key, or not dead"
+    final = True
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        answer.note(batch, (yield from commands.release_order(schema, batch)))
+
+
+COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder)
+
+
 @overload
 def cancel_jobs(
     conn: UserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Living | None = None,
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
     force: bool = False,
     grace: timedelta | float = GRACE_S,
     dry_run: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Cancelled: ...
 @overload
 def cancel_jobs(
     conn: AsyncUserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Living | None = None,
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
     force: bool = False,
     grace: timedelta | float = GRACE_S,
     dry_run: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Coroutine[Any, Any, Cancelled]: ...
+@with_filter
 def cancel_jobs(
     conn: UserConn | AsyncUserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Living | None = None,
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
     force: bool = False,
     grace: timedelta | float = GRACE_S,
     dry_run: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Cancelled | Coroutine[Any, Any, Cancelled]:
     """Cancel *jobs*, or all jobs that match a filter. Queued jobs leave the queue; running jobs are asked to stop.
 
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the answer.
         jobs: One or several answers of `enqueue`, or ids. Give either jobs or a filter, not both.
-        kind, queue: Only jobs of this kind, only jobs in this queue.
-        status: Only "queued" or only "running" jobs.
-        older_than: Only jobs that were enqueued longer ago than this; seconds or a timedelta.
-        key: Only jobs with this unique, ordering, concurrency or rate key.
         force: If a handler has not stopped after *grace* (seconds or a timedelta), its supervisor ends the worker
             process. Other jobs in that process go back to the queue and are not charged.
         dry_run: Only count the jobs that match the filter.
@@ -142,29 +220,8 @@ def cancel_jobs(
         InvalidJob: A value is bad, or neither jobs nor a filter is given. It is raised before any statement is sent.
         SchemaMissing: the database is not migrated.
     """
-    where = queue_schema(schema)
-    kill_s = check_seconds("grace", grace, MAX_GRACE_S, zero=True) if force else None
-    wanted = _filter(jobs, kind, queue, status, ("queued", "running"), older_than, key, dry_run=dry_run)
-    ids = [] if jobs is None else _ids(jobs)
-
-    def operation() -> Operation[Cancelled]:
-        if wanted is None:
-            return _became((yield from commands.cancel(where, ids, kill_s=kill_s)).values())
-        upto = yield from commands.last_id(where)
-        if dry_run:
-            counts = dict.fromkeys(("queued", "running"), 0)
-            for one in wanted.statuses:
-                counts[one] = yield from _count(where, replace(wanted, statuses=(one,)), upto)
-            return Cancelled(counts["queued"], counts["running"])
-        became: list[str] = []
-
-        def page(found: list[int]) -> Operation[None]:
-            became.extend((yield from commands.cancel(where, found, kill_s=kill_s)).values())
-
-        yield from commands.for_each(where, wanted, upto, page)
-        return _became(became)
-
-    return adapters.of(conn).run(operation())
+    command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, zero=True) if force else None)
+    return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked))
 
 
 @overload
@@ -172,47 +229,33 @@ def retry_jobs(
     conn: UserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Ended = "dead",
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
-    failure: str | None = None,
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Retried: ...
 @overload
 def retry_jobs(
     conn: AsyncUserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Ended = "dead",
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
-    failure: str | None = None,
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Coroutine[Any, Any, Retried]: ...
+@with_filter
 def retry_jobs(
     conn: UserConn | AsyncUserConn,
     jobs: JobsOrIds | None = None,
     *,
-    kind: str | None = None,
-    queue: str | None = None,
-    status: Ended = "dead",
-    older_than: timedelta | float | None = None,
-    key: str | None = None,
-    failure: str | None = None,
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
     schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> Retried | Coroutine[Any, Any, Retried]:
     """Put dead jobs back into their queues, with their counts reset. With status="cancelled", cancelled jobs.
 
@@ -220,49 +263,43 @@ def retry_jobs(
     of one of them, the database raises a unique violation (23505) and no job is put back.
 
     Args:
-        failure: Only dead jobs with this failure, as `supervisor jobs failures` names it.
         from_step: A job with steps begins again at this step. It keeps what earlier steps have returned. If it is not
             given, the job begins after the steps that it has finished. Only for jobs that are given by id. If one of
             them has no such step, InvalidJob names the steps that it has, and no job is put back.
         from_start: It begins again at its start.
     """
-    where = queue_schema(schema)
-    start = _start(jobs, from_step, from_start)
-    if failure is not None:
-        check_failure("failure", failure)
-        if status == "cancelled":
-            raise InvalidJob("failure", "is for dead jobs, not for cancelled ones")
-    also = status == "cancelled" or failure is not None
-    wanted = _filter(jobs, kind, queue, status, ("dead", "cancelled"), older_than, key, also=also, dry_run=dry_run)
-    if wanted is not None:
-        wanted = replace(wanted, failure=failure)
-    ids = [] if jobs is None else _ids(jobs)
-
-    def operation() -> Operation[Retried]:
-        if wanted is None:
-            return Retried(len((yield from commands.put_back(where, ids, start))), 0)
-        upto = yield from commands.last_id(where)
-        if dry_run:
-            return Retried((yield from _count(where, wanted, upto)), 0)
-        retried = taken = 0
-
-        def page(found: list[int]) -> Operation[None]:
-            nonlocal retried, taken
-            back, left = yield from commands.retry(where, found)
-            retried, taken = retried + len(back), taken + len(left)
-
-        yield from commands.for_each(where, wanted, upto, page)
-        return Retried(retried, taken)
-
-    return adapters.of(conn).run(operation())
+    if (from_step is not None or from_start) and (jobs is None or (from_step is not None and from_start)):
+        raise InvalidJob("from_step", "or from_start is for jobs that are given by id, and not both at once")
+    if jobs is not None and filters.get("status") == "dead":  # it is the default
+        del filters["status"]
+    step = None if from_step is None else check_key("from_step", from_step)
+    command = RetryJobs(step, from_start, all_or_none=jobs is not None)
+    return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
 
 
 @overload
-def release_order(conn: UserConn, jobs: JobsOrIds, *, schema: str | None = None) -> int: ...
-@overload
-def release_order(conn: AsyncUserConn, jobs: JobsOrIds, *, schema: str | None = None) -> Coroutine[Any, Any, int]: ...
 def release_order(
-    conn: UserConn | AsyncUserConn, jobs: JobsOrIds, *, schema: str | None = None
+    conn: UserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> int: ...
+@overload
+def release_order(
+    conn: AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Coroutine[Any, Any, int]: ...
+@with_filter
+def release_order(
+    conn: UserConn | AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
 ) -> int | Coroutine[Any, Any, int]:
     """Free the ordering keys that dead *jobs* hold (`on_dead="hold"`), so that the next job of each key can run.
 
@@ -272,16 +309,10 @@ def release_order(
         How many of the jobs held a key.
 
     Raises:
-        InvalidJob: *jobs* are not answers of `enqueue` or ids. It is raised before any statement is sent.
+        InvalidJob: A value is bad, or neither jobs nor a filter is given. It is raised before any statement is sent.
         SchemaMissing: the database is not migrated.
     """
-    where = queue_schema(schema)
-    ids = _ids(jobs)
-
-    def operation() -> Operation[int]:
-        return len((yield from commands.release_order(where, ids)))
-
-    return adapters.of(conn).run(operation())
+    return _give(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
 
 
 @overload
@@ -340,55 +371,37 @@ def answer_step(
     return adapters.of(conn).run(commands.answer_step(where, job_id, step, text))
 
 
-def _start(jobs: JobsOrIds | None, from_step: str | None, from_start: bool) -> commands.Start | None:
-    if from_step is None and not from_start:
-        return None
-    if jobs is None or (from_step is not None and from_start):
-        raise InvalidJob("from_step", "or from_start is for jobs that are given by id, and not both at once")
-    return commands.Start(None if from_step is None else check_key("from_step", from_step))
-
-
-def _became(words: Iterable[str]) -> Cancelled:
-    counts = Counter(words)
-    return Cancelled(counts["cancelled"], counts["asked"])
-
-
-def _count(schema: str, wanted: Filter, upto: int) -> Operation[int]:
-    total, _ = yield from commands.count(schema, wanted, upto, most=sys.maxsize)
-    return total
-
-
-def _filter(
-    jobs: object,
-    kind: str | None,
-    queue: str | None,
-    status: str | None,
-    allowed: tuple[str, ...],
-    older_than: object,
-    key: str | None,
-    *,
-    also: bool = False,
+def _give(
+    conn: UserConn | AsyncUserConn,
+    schema: str | None,
+    command: JobCommand,
+    jobs: JobsOrIds | None,
+    filters: Mapping[str, Any],
     dry_run: bool,
-) -> Filter | None:
-    given = any(value is not None for value in (kind, queue, older_than, key))
-    given = given or (status is not None if "queued" in allowed else also)
-    if (jobs is None) != given:
+    result: Callable[[Answer], T],
+) -> T | Coroutine[Any, Any, T]:
+    """Carry out *command* for a program. A dry run counts the running jobs as `asked`, and the others as `done`."""
+    where, values = queue_schema(schema), given(filters)
+    if (jobs is None) != bool(values):
         raise InvalidJob("jobs", "or a filter must be given: one of the two")
-    if jobs is not None:
-        if dry_run:
-            raise InvalidJob("dry_run", "is for filters, not for jobs")
-        return None
-    if kind is not None:
-        check_name("kind", kind)
-    if queue is not None:
-        check_name("queue", queue)
-    if key is not None:
-        check_key("key", key)
-    if status is not None and status not in allowed:
-        raise InvalidJob("status", f"must be one or more of {', '.join(allowed)}")
-    older_s = None if older_than is None else check_seconds("older_than", older_than, MAX_AGE_S, zero=True)
-    statuses = allowed if status is None else (status,)
-    return Filter(statuses, queue, kind, older_s=older_s, key=key)
+    if jobs is not None and dry_run:
+        raise InvalidJob("dry_run", "is for filters, not for jobs")
+    wanted = command.select(values) if jobs is None else _ids(jobs)
+
+    def operation() -> Operation[T]:
+        answer = Answer()
+        if isinstance(wanted, list):
+            yield from command.apply(where, wanted, answer)  # in one statement: all of them or none
+        elif not dry_run:
+            answer = yield from command.carry_out(where, wanted)
+        else:
+            others = tuple(one for one in wanted.statuses if one != "running")
+            answer.done = (yield from paging.count(where, replace(wanted, statuses=others))).total
+            if "running" in wanted.statuses:
+                answer.asked = (yield from paging.count(where, replace(wanted, statuses=("running",)))).total
+        return result(answer)
+
+    return adapters.of(conn).run(operation())
 
 
 def _ids(jobs: JobsOrIds) -> list[int]:

@@ -1,23 +1,21 @@
 """Carries out an operator's commands.
 
-Jobs: retry, cancel, reschedule, release an ordering key. Queues: pause, limit. Cron entries: pause, run. Parked events:
-replay, drop.
+Jobs: the commands of control/jobs.py. Queues: pause, limit. Cron entries: pause, run. Parked events: replay, drop.
 
     form --check--> commands of jobs, queues, schedules, events --> back to the page, with numbers in its address
 
-Elsewhere: what is sent for jobs (db/queries/job_commands.py), and what it does to one
-(db/schema/functions/080_operate.sql); whether a form is ours (csrf.py).
+Elsewhere: commands for all jobs that match a filter (pages/all_jobs.py); whether a form is ours (csrf.py).
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from starlette.datastructures import QueryParams
 
-from supervisor.adapters.operation import Operation
-from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import jobs
+from supervisor.control.commands import JobCommand
 from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
@@ -25,17 +23,15 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import job_commands
 from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.failures import check_failure
-from supervisor.db.queries.operator import Filter
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
-from supervisor.model.payload import encode_value, parse_json
-from supervisor.model.steps import MAX_STEP_BYTES
+from supervisor.model.payload import parse_json
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
-COMMANDS: Final = ("retry", "cancel", "force", "reschedule", "release", "answer")
+JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in jobs.COMMANDS}
+COMMANDS: Final = (*JOB_COMMANDS, "force", "answer")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
@@ -65,7 +61,6 @@ _EVENTS_TEXTS: Final = {
 _MOST_IDS: Final = 200
 _LONGEST_DELAY_S: Final = 10 * 366 * 86400.0
 
-T = TypeVar("T")
 log = get_logger("dashboard")
 
 
@@ -74,7 +69,7 @@ class Done:
     """The result of one command.
 
     Attributes:
-        taken: Jobs that were left alone because another job holds their unique key.
+        taken: Jobs that were found, but left alone.
         waiting: Jobs that have a new time, but may wait beyond it.
     """
 
@@ -134,53 +129,41 @@ class Done:
                 "unrate": "The queue has no rate.",
             }
             return queue_texts[self.command]
-        words = {
-            "retry": "put back into the queue",
-            "cancel": "cancelled",
-            "force": "cancelled",
-            "reschedule": "given another time",
-            "release": "no longer holding the ordering key: the next job can run",
-            "answer": "put back into the queue, with your answer",
-        }
+        kind = JOB_COMMANDS[{"force": "cancel", "answer": "retry"}.get(self.command, self.command)]
         parts = []
         if self.done:
-            parts.append(f"{_jobs(self.done)} {words[self.command]}.")
+            parts.append(f"{_jobs(self.done)} {kind.did}{', with your answer' if self.command == 'answer' else ''}.")
         if self.waiting:
             parts.append(f"{_jobs(self.waiting)} still waiting for a signal, for other jobs or for a closed need.")
         if self.asked:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs(self.asked)} running and asked to stop{limit}.")
         if self.taken:
-            parts.append(f"{_jobs(self.taken)} left alone: another job has the same unique key; cancel that one first.")
+            parts.append(f"{_jobs(self.taken)} left alone: {kind.why_left}.")
         if self.missing:
-            need = {"retry": "neither dead nor cancelled", "cancel": "neither queued nor running"}
-            need |= {"force": need["cancel"], "release": "not holding an ordering key", "answer": "not dead"}
-            parts.append(f"{_jobs(self.missing)} left alone: {need.get(self.command, 'not queued')} any more.")
+            unfit = {"release": "not holding an ordering key", "answer": "not dead"}.get(self.command, kind.unfit)
+            parts.append(f"{_jobs(self.missing)} left alone: {unfit} any more.")
         return " ".join(parts) or "Nothing was to be done."
 
 
-async def carry_out(answers: SharedAnswers, command: str, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
+    """The command for jobs that a form names, with its options. Raises RequestRefused."""
+    if command not in (*JOB_COMMANDS, "force"):
+        raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+    if command == "reschedule":
+        return jobs.RescheduleJobs(**when(fields))
+    return jobs.CancelJobs(FORCE_S) if command == "force" else JOB_COMMANDS[command]()
+
+
+async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> Done:
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
-    if command == "retry":
-        back, taken = await _send(answers, lambda schema: job_commands.retry(schema, ids))
-        done = Done(command, done=len(back), taken=len(taken), missing=len(ids) - len(back) - len(taken))
-    elif command in ("cancel", "force"):
-        kill_s = FORCE_S if command == "force" else None
-        words = await _send(answers, lambda schema: job_commands.cancel(schema, ids, kill_s=kill_s))
-        asked = sum(word == "asked" for word in words.values())
-        done = Done(command, done=len(words) - asked, asked=asked, missing=len(ids) - len(words))
-    elif command == "reschedule":
-        due = when(fields)
-        moved = await _send(answers, lambda schema: job_commands.reschedule(schema, ids, **due))
-        waiting = sum(one.waits_on for one in moved.values())
-        done = Done(command, done=len(moved), missing=len(ids) - len(moved), waiting=waiting)
-    elif command == "release":
-        freed = await _send(answers, lambda schema: job_commands.release_order(schema, ids))
-        done = Done(command, done=len(freed), missing=len(ids) - len(freed))
-    elif command == "answer":
+    if command == "answer":
         done = await _answer(answers, ids, fields)
     else:
-        raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+        given = job_command(command, fields)
+        answer = await answers.send(lambda schema: given.carry_out(schema, ids))
+        waiting = sum(one.waits_on for one in answer.moved.values())
+        done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
     answers.forget()
     log.info("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
     return done
@@ -191,20 +174,20 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
         raise RequestRefused(400, "One job and one of its steps must be chosen.")
-    value = None
+    said: dict[str, Any] = {"again": True}
     if not fields.get("again"):
         try:
-            given = parse_json(fields.get("value", ""), "value")
+            said = {"value": parse_json(fields.get("value", ""), "value")}
         except InvalidJob as error:
             such = 'such as null, 17, {"paid": true} or "a text" with its quotes'
             raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
-        try:
-            value = encode_value(given, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
-        except InvalidJob as error:
-            raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
     try:
-        known = await _send(answers, lambda schema: job_commands.answer_step(schema, ids[0], step, value))
+        known = await answers.pool.command(
+            lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **said, schema=schema)
+        )
     except InvalidJob as error:
+        if error.field != "step":
+            raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
     return Done("answer", done=int(known), missing=int(not known))
 
@@ -215,37 +198,22 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
     if command not in FAILURE_COMMANDS:
         raise RequestRefused(400, f"The command must be one of {', '.join(FAILURE_COMMANDS)}.")
     try:
-        wanted = Filter(("dead",), failure=check_failure("failure", fields.get("failure")))
+        failure = check_failure("failure", fields.get("failure"))
     except InvalidJob as error:
         raise RequestRefused(400, f"The failure {error.reason}.") from None
     if command != "retry":
-        failure = str(wanted.failure)
         if command == "stop":
             trials.stop(failure)
         else:
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
         log.info("dashboard.order", order=command, failure=failure)
         return Done(command)
-    upto = await _send(answers, job_commands.last_id)
-    retried = taken = 0
-    after: int | None = 0
-    while after is not None:
-        back, left, after = await answers.pool.command(_retry_page, wanted, after, upto)
-        retried, taken = retried + back, taken + left
-    answers.forget()
-    log.info("dashboard.order", order="retry", failure=wanted.failure, done=retried, asked=0)
-    return Done("retry", done=retried, taken=taken)
-
-
-def _retry_page(conn: Conn, schema: str, wanted: Filter, after: int, upto: int) -> tuple[int, int, int | None]:
-    """Retry the next jobs that match *wanted*. Return how many were put back and left alone, and where to go on."""
-
-    def operation() -> Operation[tuple[int, int, int | None]]:
-        ids, edge = yield from job_commands.matching(schema, wanted, after=after, upto=upto, most=job_commands.PAGE)
-        back, taken = yield from job_commands.retry(schema, ids)
-        return len(back), len(taken), edge
-
-    return PsycopgAdapter(conn).run(operation())
+    done = Done("retry")
+    async for ids, _ in answers.batches(jobs.RetryJobs.select({"failure": failure})):
+        if ids:
+            done += await carry_out(answers, "retry", ids, {})
+    log.info("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)
+    return replace(done, missing=0)
 
 
 async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
@@ -335,11 +303,6 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
     answers.forget()
     log.info("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(touched))
     return Done(command, done=len(touched), missing=len(ids) - len(touched))
-
-
-async def _send(answers: SharedAnswers, make: Callable[[str], Operation[T]]) -> T:
-    """Run the operation that *make* returns for the schema, and commit it."""
-    return await answers.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
 
 
 def chosen_ids(texts: Sequence[str], what: str = "job") -> list[int]:

@@ -12,8 +12,13 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final, TypeVar
 
+from supervisor.adapters.operation import Operation
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import paging
+from supervisor.control.selection import Selection
 from supervisor.db.connections.dashboard_pool import DashboardPool
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import SupervisorError
@@ -84,6 +89,23 @@ class SharedAnswers:
                 yield max(_LEAST_PATIENCE_S, min(PATIENCE_S, left / self._searchers))
         finally:
             self._searchers -= 1
+
+    async def read(self, make: Callable[[str], Operation[T]]) -> T:
+        """Run the operation that *make* returns for the schema. It cannot change anything."""
+        return await self.pool.look(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
+
+    async def send(self, make: Callable[[str], Operation[T]]) -> T:
+        """Run the operation that *make* returns for the schema, and commit it."""
+        return await self.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
+
+    async def batches(
+        self, wanted: Selection, start: paging.Place | None = None, window: int | None = None
+    ) -> AsyncIterator[tuple[list[int], paging.Place | None]]:
+        """The ids of each batch of *wanted*, and the place after it. No connection is held between batches."""
+        place: paging.Place | None = start or await self.read(paging.begin)
+        while place is not None:
+            ids, place = await self.read(partial(paging.next_batch, wanted=wanted, place=place, window=window))
+            yield ids, place
 
     def forget(self, *names: str) -> None:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""

@@ -14,14 +14,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor import rehearsal
-from supervisor.adapters.operation import Operation
-from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.canary import LOOK_EVERY_S, Canary
+from supervisor.control.jobs import RetryJobs
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import job_commands
-from supervisor.db.queries.operator import Filter
+from supervisor.db.queries.failures import dead_kinds
 from supervisor.errors import SupervisorError
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
@@ -98,26 +95,13 @@ class Trials:
             self._answers.forget()
 
     async def _ids(self, failure: str) -> list[int]:
-        found: list[int] = []
-        upto = await self._send(job_commands.last_id(self._answers.pool.schema))
-        after: int | None = 0
-        while after is not None:
-            ids, after = await self._send(
-                job_commands.matching(
-                    self._answers.pool.schema,
-                    Filter(("dead",), failure=failure),
-                    after=after,
-                    upto=upto,
-                    most=10 * job_commands.PAGE,
-                )
-            )
-            found += ids
-        return found
+        wanted = RetryJobs.select({"failure": failure})
+        return [one async for ids, _ in self._answers.batches(wanted) for one in ids]
 
     async def _rehearse(self, failure: str, trial: Trial) -> None:
         ids = await self._ids(failure)
         schema = self._answers.pool.schema
-        jobs = await self._send(job_commands.dead_kinds(schema, rehearsal.sample(ids, REHEARSED)))
+        jobs = await self._answers.pool.look(dead_kinds, rehearsal.sample(ids, REHEARSED))
         trial.text = f"{len(jobs)} jobs are rehearsed"
         found = await asyncio.to_thread(
             rehearsal.rehearse,
@@ -134,14 +118,8 @@ class Trials:
     async def _retry(self, failure: str, trial: Trial) -> None:
         canary = Canary(await self._ids(failure), _SHARE)
         while True:
-            await self._send(canary.go_on(self._answers.pool.schema))
+            await self._answers.send(canary.go_on)
             trial.text, trial.good = canary.text, canary.state != "stopped"
             if canary.state != "running":
                 return
             await asyncio.sleep(LOOK_EVERY_S)
-
-    async def _send(self, operation: Operation[Any]) -> Any:
-        def run(conn: Conn, _: str) -> Any:
-            return PsycopgAdapter(conn).run(operation)
-
-        return await self._answers.pool.command(run)

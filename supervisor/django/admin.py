@@ -1,4 +1,4 @@
-"""Jobs, queues and schedules in Django's admin, with the commands retry, cancel, pause, resume and run.
+"""Jobs, queues and schedules in Django's admin, with their filters and commands.
 
 Permissions are Django's own: `supervisor.view_job` shows jobs, and `supervisor.change_job` allows commands for them.
 The same holds for `queue` and `schedule`. The admin's history of an object lists the commands that it got.
@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib import admin, messages
@@ -30,31 +31,32 @@ from django.utils.functional import cached_property
 from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
-from supervisor import adapters, cancel_jobs
+from supervisor import adapters
+from supervisor.control import paging
 from supervisor.control import queues as queue_commands
 from supervisor.control import schedules as schedule_commands
+from supervisor.control.commands import JobCommand
+from supervisor.control.jobs import COMMANDS
+from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
 from supervisor.control.story import tell
-from supervisor.db.queries import job_commands, operator, status
+from supervisor.db.queries import operator, status
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import queue_alias, queue_connection
-from supervisor.django.models import Job, Queue, Schedule, Status
-from supervisor.errors import SupervisorError
+from supervisor.django.models import Job, Queue, Schedule
+from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.formatting import clean, first_line, length, rate
 
 if TYPE_CHECKING:
     Base = admin.ModelAdmin[Any]
-    Filter = admin.SimpleListFilter
 else:
     Base = admin.ModelAdmin
-    Filter = admin.SimpleListFilter
 
 MOST_COUNTED: Final = 10_000
 _MOST_BYTES: Final = 100_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
-_ENDED: Final = (Status.DEAD, Status.CANCELLED)
-_LIVING: Final = (Status.QUEUED, Status.RUNNING)
+_NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Had ended already"}
 
 
 class LimitedPaginator(Paginator):  # type: ignore[type-arg]  # Django's own class takes no arguments at run time
@@ -109,22 +111,53 @@ class QueueAdminBase(Base):
             self.message_user(request, f"{not_done}: {unchanged}", messages.WARNING)
 
 
-class QueueListFilter(Filter):
-    """Jobs of one queue. Only the queues in use are listed."""
+class JobListFilter(admin.ListFilter):
+    """A field for each condition of the filter. The list has the latest MOST_COUNTED jobs that match."""
 
-    title = "queue"
-    parameter_name = "queue"
+    title = "conditions"
+    template = "admin/supervisor/job/filter.html"
 
-    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
-        """The queues in use."""
+    def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
+        super().__init__(request, params, model, model_admin)
+        self.texts = {name: params.pop(name, [""])[-1].strip() for name in CONDITIONS}
+        self.search = request.GET.get("q", "")
+
+    def has_output(self) -> bool:
+        """Always."""
+        return True
+
+    def expected_parameters(self) -> list[str | None]:
+        """The names of the conditions."""
+        return list(CONDITIONS)
+
+    def choices(self, changelist: Any) -> Iterator[Any]:
+        """The fields. The statuses and the queues in use are suggested."""
         adapter, schema = adapters.of(queue_connection()), queue_schema(None)
         status.register_lanes(adapter.driver, schema)
         rows: Any = adapter.run(ask(schema, "queue_names"))
-        return [(name, clean(name)) for (name,) in rows]
+        known = {"status": status_words(), "queue": [name for (name,) in rows]}
+        for name, one in CONDITIONS.items():
+            label = name.replace("_", " ")
+            yield {"name": name, "label": label, "help": one.help, "text": self.texts[name], "known": known.get(name)}
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """The jobs of the chosen queue."""
-        return queryset.filter(queue=self.value()) if self.value() else queryset
+        """The jobs that match. None of them if a condition is invalid."""
+        texts = {name: text for name, text in self.texts.items() if text}
+        if not texts:
+            return queryset
+        try:
+            wanted = select(from_texts(texts), any_name=True)
+        except InvalidJob as error:
+            messages.error(request, f"{error.field.replace('_', ' ')} {error.reason}")
+            return queryset.none()
+        ids: Any = adapters.of(queue_connection()).run(paging.latest(queue_schema(None), wanted, MOST_COUNTED + 1))
+        if len(ids) > MOST_COUNTED:
+            messages.warning(
+                request,
+                f"More than {MOST_COUNTED:,} jobs match. Only the latest {MOST_COUNTED:,} are listed, searched and "
+                "selected. `manage.py supervisor jobs` reaches all of them.",
+            )
+        return queryset.filter(pk__in=ids[:MOST_COUNTED])
 
 
 @admin.register(Job)
@@ -133,12 +166,11 @@ class JobAdmin(QueueAdminBase):
 
     list_display = ("id", "kind_", "queue_", "status", "tries", "run_at", "error")
     list_display_links = ("id", "kind_")
-    list_filter = ("status", QueueListFilter)
+    list_filter = (JobListFilter,)
     search_fields = ("kind",)
     search_help_text = "An id, a unique key, or a part of a kind"
     sortable_by = ()
     ordering = ("-id",)
-    actions = ("retry", "cancel")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
@@ -176,15 +208,37 @@ class JobAdmin(QueueAdminBase):
             wanted |= Q(pk=int(term))
         return queryset.filter(wanted), False
 
-    @admin.action(permissions=["change"], description="Retry selected dead or cancelled jobs")
-    def retry(self, request: HttpRequest, queryset: Iterable[Any]) -> None:
-        """Put jobs back into their queues, with their counts reset."""
-        self.command(request, queryset, _retry, "Retried", "Not dead, or its unique key is taken")
+    def commands(self, request: HttpRequest) -> dict[str, type[JobCommand]]:
+        """The commands that the user may give, by the names of their actions."""
+        user: Any = request.user
+        allowed = (kind for kind in COMMANDS if user.has_perm(f"supervisor.{kind.permission}_job"))
+        return {kind.name.partition("-")[0]: kind for kind in allowed}
 
-    @admin.action(permissions=["change"], description="Cancel selected jobs")
-    def cancel(self, request: HttpRequest, queryset: Iterable[Any]) -> None:
-        """Take queued jobs out of the queue, and ask running ones to stop."""
-        self.command(request, queryset, _cancel, "Cancelled", "Had ended already")
+    def get_actions(self, request: HttpRequest) -> dict[str, Any]:
+        """An action for each command."""
+        return super().get_actions(request) | {
+            name: (partial(JobAdmin.give, kind=kind), name, _label(kind, "selected jobs"))
+            for name, kind in self.commands(request).items()
+        }
+
+    def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
+        """Give a command for *jobs*. If it cannot be undone, first answer with a page that asks."""
+        if kind.final and "_sure" not in request.POST:
+            fields = [(name, value) for name in request.POST for value in request.POST.getlist(name)]
+            ids = jobs.values_list("pk", flat=True) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
+            question = {"title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?", "effect": kind.effect}
+            context = self.admin_site.each_context(request) | question | {"fields": fields, "upto": max(ids, default=0)}
+            return TemplateResponse(request, "admin/supervisor/job/question.html", context)
+        upto = request.POST.get("_sure", "")  # jobs that were added after the question are left alone
+
+        def do(job: Model) -> bool:
+            answer: Any = adapters.of(queue_connection()).run(kind().carry_out(queue_schema(None), [job.pk]))
+            return bool(answer.done or answer.asked)
+
+        reasons = ", or ".join(filter(None, (kind.unfit, kind.why_left)))
+        asked_for = (job for job in jobs if not upto.isdecimal() or job.pk <= int(upto[:20]))
+        self.command(request, asked_for, do, kind.past, _NOT_DONE.get(kind.name, f"Left alone ({reasons})"))
+        return None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """What is shown of one job."""
@@ -211,27 +265,23 @@ class JobAdmin(QueueAdminBase):
     ) -> HttpResponse:
         """The page of one job; its buttons send commands."""
         job = self.get_object(request, object_id)
+        commands = self.commands(request)
         if request.method == "POST":
-            if job is None or not self.has_change_permission(request, job):
+            kind = next((kind for name, kind in commands.items() if f"_{name}" in request.POST), None)
+            if job is None or kind is None:
                 raise PermissionDenied
-            if "_retry" in request.POST:
-                self.retry(request, [job])
-            elif "_cancel" in request.POST:
-                self.cancel(request, [job])
-            return HttpResponseRedirect(request.path)
+            return self.give(request, [job], kind) or HttpResponseRedirect(
+                request.path if self.get_object(request, object_id) else "../../"
+            )
         more = {**(extra_context or {}), "title": "Job"}
         if job is not None and self.has_view_permission(request, job):
-            more |= {"story": _story(job), "can_retry": job.status in _ENDED, "can_cancel": job.status in _LIVING}
+            fitting = {name: _label(kind, "this job") for name, kind in commands.items() if job.status in kind.statuses}
+            more |= {"story": _story(job), "commands": fitting}
         return super().change_view(request, object_id, form_url, more)
 
 
-def _retry(job: Any) -> bool:
-    back: Any = adapters.of(queue_connection()).run(job_commands.retry(queue_schema(None), [job.pk]))
-    return bool(back[0])
-
-
-def _cancel(job: Any) -> bool:
-    return any(cancel_jobs(queue_connection(), job.pk))
+def _label(kind: type[JobCommand], jobs: str) -> str:
+    return f"{kind.verb.capitalize()} {jobs}{' to run now' if kind.name == 'reschedule' else ''}"
 
 
 def _story(job: Any) -> list[dict[str, Any]]:

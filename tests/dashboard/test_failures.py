@@ -78,7 +78,7 @@ def test_odd_commands_are_refused_and_read_only_shows_no_button(db: Database, da
         assert page.order("/failures/order", **form).status_code == 400, form
     [one, *_] = page.json("/failures")["failures"]
     listed = page.json(f"/jobs?status=dead&failure={one['id']}")
-    assert (len(listed["jobs"]), listed["looked"]) == (one["dead"], 10)
+    assert (len(listed["jobs"]), listed["looked"]) == (one["dead"], one["dead"]), "an index knows its jobs"
     assert page.get("/jobs?failure=x").status_code == 400
     quiet = dashboard(dashboard_read_only=True)
     assert 'value="retry"' not in quiet.get("/failures").text

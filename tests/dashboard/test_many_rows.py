@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import psycopg
 import pytest
-from psycopg.types.json import Jsonb
 
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import paging
+from supervisor.control.selection import Selection, select
 from supervisor.dashboard.pages.jobs import SIZE
 from supervisor.dashboard.shared_answers import PATIENCE_S
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries.dashboard import Search
-from supervisor.db.queries.operator import Filter
+from supervisor.db.queries.dashboard import lane_count
 from supervisor.db.queries.status import PLANS
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane
@@ -35,6 +35,9 @@ ROWS: Final = 5_000_000 if FULL else 50_000
 AT_ONCE: Final = 5
 LIMIT_S: Final = 1.0
 ALL: Final = ("queued", "running", "done", "dead", "cancelled")
+OWN_SCANS: Final = (
+    "select sum(seq_scan) from pg_stat_xact_user_tables where relname in ('job', 'dead_letter') or relname ~ '^history'"
+)
 Start = Callable[..., Dashboard]
 
 
@@ -95,9 +98,12 @@ def test_no_statement_reads_more_when_there_are_more_rows(db: Database) -> None:
             "text": look(before=middle, says="needle"),
             "dead": look(before=middle, statuses=("dead",)),
         }.items():
-            read.setdefault(name, []).append(pages_read(conn, "list_jobs", parameters))
+            read.setdefault(name, []).append(pages_read(conn, "find_jobs", parameters))
+        claimed = {"queue": None, "rows": 200 * lane_count(conn, db.schema)}
+        among = conn.execute(statement("claimed_ids", db.schema), claimed).fetchall()[0][0]
         read.setdefault("running", []).append(
-            pages_read(conn, "running_jobs", {**look(before=None), "window": 200, "limit": 50})
+            pages_read(conn, "claimed_ids", claimed)
+            + pages_read(conn, "find_jobs", {**look(statuses=("running",)), "among": among})
         )
         read.setdefault("depths", []).append(pages_read(conn, "lane_depths", {"limit": 200}))
         read.setdefault("one", []).append(pages_read(conn, "show_job", {"id": ids["dead"], "most": 1000}))
@@ -113,19 +119,19 @@ def test_statistics_cannot_make_a_page_a_scan(statistics: str, db: Database) -> 
     conn = db.connect()
     if statistics == "misleading":
         db.execute("vacuum analyze supervisor.job, supervisor.dead_letter, supervisor.history")
-    ask = Search(Filter(ALL, "q07"))
+    ask = select({"queue": "q07"})
     for _ in range(8):  # more than the five after which a plan may become a generic one
         with conn.transaction():
             conn.execute(PLANS)
-            dashboard_sql.page(conn, db.schema, ask, before=10_000_000, limit=SIZE)
+            listed(conn, ask, before=10_000_000, limit=SIZE)
     ids = fill(db, ROWS if FULL else ROWS // 10)  # a scan is counted however few rows it reads
     db.execute("select pg_stat_force_next_flush()")
     before = scans(db)
     with conn.transaction():
         conn.execute(PLANS)
-        dashboard_sql.page(conn, db.schema, ask, before=ids["last"] // 2, limit=SIZE)
-        dashboard_sql.page(conn, db.schema, ask, after=ids["last"] // 2, limit=SIZE)
-        dashboard_sql.running(conn, db.schema, ask, limit=SIZE)
+        listed(conn, ask, before=ids["last"] // 2, limit=SIZE)
+        listed(conn, ask, after=ids["last"] // 2, limit=SIZE)
+        PsycopgAdapter(conn).run(paging.running(db.schema, select({"queue": "q07", "status": "running"}), limit=SIZE))
         conn.execute("select pg_stat_force_next_flush()")
     conn.close()  # a session flushes its statistics when it ends
     db.wait_for("select count(*)::int from pg_stat_activity where application_name = 'test'", 0)
@@ -137,18 +143,18 @@ def test_pages_in_both_directions_show_every_job_once(db: Database) -> None:
     fill(db, 3_000)
     conn = db.connect()
     for search in (
-        Search(Filter(ALL)),
-        Search(Filter(("dead", "queued"))),
-        Search(Filter(ALL, "rare")),
-        Search(Filter(ALL), says="needle"),
-        Search(Filter(ALL), holds='{"n": 7}'),
-        Search(Filter(("queued",), scheduled=True)),
-        Search(Filter(ALL, "none such")),
+        select({}),
+        select({"status": ("dead", "queued")}),
+        select({"queue": "rare"}),
+        select({"payload_contains": "needle"}),
+        select({"payload_contains": '{"n": 7}'}),
+        select({"status": "scheduled"}),
+        select({"queue": "none such"}),
     ):
         wanted = expected(db, search)
         down, before = [], None
         while True:
-            found = dashboard_sql.page(conn, db.schema, search, before=before, limit=37)
+            found = listed(conn, search, before=before, limit=37)
             down += [row.id for row in found.rows]
             assert not found.stopped
             if found.older is None:
@@ -158,7 +164,7 @@ def test_pages_in_both_directions_show_every_job_once(db: Database) -> None:
         up: list[int] = []
         after: int | None = 0
         while after is not None:
-            found = dashboard_sql.page(conn, db.schema, search, after=after, limit=37)
+            found = listed(conn, search, after=after, limit=37)
             up += [row.id for row in reversed(found.rows) if not up or row.id > up[-1]]
             after = found.newer
         assert up == wanted[::-1], search
@@ -168,10 +174,10 @@ def test_a_page_that_ran_out_of_time_goes_on_where_it_stopped(db: Database) -> N
     """With no time allowed, each page runs one statement. Together the pages still find each job once."""
     ids = fill(db, 20_000)
     conn = db.connect()
-    search = Search(Filter(ALL, "rare"))
+    search = select({"queue": "rare"})
     found, before, pages = [], None, 0
     while True:
-        page = dashboard_sql.page(conn, db.schema, search, before=before, limit=10, patience_s=0)
+        page = listed(conn, search, before=before, limit=10, patience_s=0)
         found += [row.id for row in page.rows]
         pages += 1
         assert page.stopped or len(page.rows) == 10 or page.older is None
@@ -199,18 +205,22 @@ def processor_s(db: Database, page: Dashboard, path: str) -> float:
     return sum((proc.look(one.pid) or one).cpu_s - one.cpu_s for one in before)
 
 
-def expected(db: Database, search: Search) -> list[int]:
+def listed(conn: psycopg.Connection[Any], wanted: Selection, **options: Any) -> paging.JobPage:
+    return PsycopgAdapter(conn).run(paging.page("supervisor", wanted, **options))
+
+
+def expected(db: Database, search: Selection) -> list[int]:
     """The ids that match *search*, from a plain query of the public view."""
-    wanted = search.wanted
+    payload, scheduled = search.conditions.get("payload_contains", {}), search.statuses == ("scheduled",)
     rows = db.rows(
         "select id from supervisor.jobs where status = any(%(statuses)s)"
         " and (%(queue)s::text is null or queue = %(queue)s)"
-        " and (%(holds)s::jsonb is null or payload @> %(holds)s)"
+        " and (%(holds)s::jsonb is null or payload @> %(holds)s::jsonb)"
         " and (%(says)s::text is null or payload::text ilike '%%' || %(says)s || '%%')"
         " and (not %(scheduled)s or run_at > now()) order by id desc",
         {
-            "statuses": list(wanted.statuses), "queue": wanted.queue, "says": search.says,
-            "holds": Jsonb(json.loads(search.holds)) if search.holds else None, "scheduled": bool(wanted.scheduled),
+            "statuses": ["queued"] if scheduled else list(search.statuses), "queue": search.conditions.get("queue"),
+            "says": payload.get("texts", [None])[0], "holds": payload.get("json"), "scheduled": scheduled,
         },
     )  # fmt: skip
     return [row[0] for row in rows]
@@ -225,8 +235,9 @@ def look(
     says: str | None = None,
 ) -> dict[str, Any]:
     """The parameters of one look."""
-    search = Search(Filter(statuses, queue), says=says)
-    return {**search.parameters(), "before": before, "after": after, "window": 1000, "limit": SIZE}
+    wanted = json.dumps(select({"status": statuses, "queue": queue, "payload_contains": says}).document())
+    ends = {"upto": before and before - 1, "after": after, "among": None}
+    return {"filter": wanted, **ends, "window": 1000, "most": SIZE, "whole": True}
 
 
 def pages_read(conn: psycopg.Connection[Any], name: str, parameters: dict[str, Any]) -> int:
@@ -234,7 +245,10 @@ def pages_read(conn: psycopg.Connection[Any], name: str, parameters: dict[str, A
     with conn.transaction():
         conn.execute(PLANS)
         explain = b"explain (analyze, buffers, format json) " + statement(name, "supervisor")
+        before = conn.execute(OWN_SCANS).fetchall()
+        conn.execute(explain, parameters)  # the first call of a function also reads the catalog
         row = conn.execute(explain, parameters).fetchone()
+        assert conn.execute(OWN_SCANS).fetchall() == before, f"a function of {name} has scanned a table of jobs"
     assert row is not None
     plan = row[0][0]["Plan"]
     for node in nodes(plan):

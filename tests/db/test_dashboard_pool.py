@@ -10,14 +10,14 @@ import psycopg
 import pytest
 
 from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import paging
+from supervisor.control.selection import select
 from supervisor.db.connections import dashboard_pool
 from supervisor.db.connections.dashboard_pool import Conn, DashboardPool
-from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import job_commands
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.dashboard import Search
-from supervisor.db.queries.operator import Filter, StatementRefused
+from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
 from tests.support.jobs import enqueue
@@ -120,9 +120,13 @@ async def test_behind_a_transaction_pooler(db: Database) -> None:
     enqueue(db, "k", count=30)
     with PgBouncer(db.server) as pooler:
         async with opened(pooler.conninfo(db.name)) as one:
-            search = Search(Filter(("queued",), "default"))
+            wanted = select({"status": "queued", "queue": "default"})
+
+            def page(conn: psycopg.Connection, schema: str) -> paging.JobPage:
+                return PsycopgAdapter(conn).run(paging.page(schema, wanted, limit=20))
+
             for _ in range(8):
-                pages = await asyncio.gather(*(one.look(dashboard_sql.page, search, limit=20) for _ in range(4)))
+                pages = await asyncio.gather(*(one.look(page) for _ in range(4)))
                 assert {len(page.rows) for page in pages} == {20}
                 await one.look(status_sql.depths)
             with pytest.raises(StatementRefused):

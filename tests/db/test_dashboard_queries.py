@@ -2,8 +2,11 @@
 
 from datetime import UTC, datetime, timedelta
 
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import paging
+from supervisor.control.selection import select
 from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries.operator import Filter
+from supervisor.db.queries.finding import JobRow
 from tests.support.database import Database
 
 
@@ -13,10 +16,10 @@ def added(db: Database, options: str = "") -> int:
     return found
 
 
-def listed(db: Database, *, scheduled: bool | None = None, after: int | None = None) -> dict[int, dashboard_sql.JobRow]:
-    wanted = Filter(("queued",), None, None, scheduled)
+def listed(db: Database, *, scheduled: bool | None = None, after: int | None = None) -> dict[int, JobRow]:
+    wanted = select({"status": "scheduled" if scheduled else "queued"})
     with db.connect() as conn:
-        found = dashboard_sql.page(conn, "supervisor", dashboard_sql.Search(wanted), after=after, limit=50)
+        found = PsycopgAdapter(conn).run(paging.page("supervisor", wanted, after=after, limit=50))
     return {row.id: row for row in found.rows}
 
 

@@ -9,6 +9,7 @@ import pytest
 from markupsafe import Markup
 from starlette.datastructures import QueryParams
 
+from supervisor.control.selection import select
 from supervisor.dashboard import actions
 from supervisor.dashboard.actions import Done
 from supervisor.dashboard.error_pages import RequestRefused, problem
@@ -16,7 +17,7 @@ from supervisor.dashboard.pages.jobs import Asked
 from supervisor.dashboard.pages.queues import MINUTES, as_lines, hour
 from supervisor.dashboard.render import as_json, environment, pretty, visible
 from supervisor.dashboard.sparkline import spark
-from supervisor.db.queries.dashboard import MinuteCount, as_contained
+from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import is_loopback
@@ -86,7 +87,8 @@ def test_values_of_any_depth_are_shown() -> None:
     ],
 )  # fmt: skip
 def test_json_is_contained_and_anything_else_is_text(text: str, holds: bool) -> None:
-    assert as_contained(text) == ((text, None) if holds else (None, text))
+    searched = select({"payload_contains": text}).conditions["payload_contains"]
+    assert searched == {"json": text} if holds else list(searched) == ["texts"] and text.lower() in searched["texts"]
 
 
 @pytest.mark.parametrize(

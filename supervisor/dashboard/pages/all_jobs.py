@@ -1,4 +1,4 @@
-"""Retries or cancels all jobs that match the filter of the page Jobs.
+"""Gives a command for all jobs that match the filter of the page Jobs.
 
     GET   counts them, and asks
     POST  works for about a second, and answers with the address at which to go on, until all jobs are read
@@ -12,107 +12,93 @@ after the operator was asked, so a request whose answer was lost may be sent aga
 
 import time
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import paging
+from supervisor.control.paging import Place
+from supervisor.control.selection import Selection
 from supervisor.dashboard import actions, parameters
-from supervisor.dashboard.actions import Done
+from supervisor.dashboard.actions import JOB_COMMANDS, Done
 from supervisor.dashboard.error_pages import RequestRefused, problem
-from supervisor.dashboard.pages.jobs import FILTERS, REACHED, Asked
+from supervisor.dashboard.pages.jobs import FILTERS, Asked
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import job_commands
-from supervisor.db.queries.dashboard import Search
 from supervisor.errors import SupervisorError
 
 WORK_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
-_KNOWN: Final = frozenset({*FILTERS, *_COUNTS, "order", "upto", "at", "round", "after"})
+_KNOWN: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit"})
 _LATEST_S: Final = 2**37
-
-
-@dataclass(slots=True)
-class Place:
-    """A command's progress: its current search and the last id. `at` is when it was asked for (epoch seconds)."""
-
-    upto: int
-    at: int
-    round: int = 0
-    after: int = 0
 
 
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that says how many jobs the command would reach."""
-    command, asked = _command(params)
-    place = await answers.pool.look(_start)
+    command, wanted = _command(params)
+    place = await answers.read(partial(paging.begin, timed=True))
     async with answers.searching() as patience_s:
-        search = _searches(command, asked, place)[-1]
-        found, more = await answers.pool.look(dashboard_sql.count, search, upto=place.upto, patience_s=patience_s)
-    return _page(asked, Done(command), place, {"matching": found, "at_least": more})
+        found = await answers.read(partial(paging.count, wanted=wanted, start=place, patience_s=patience_s))
+    return _page(params, wanted, Done(command), place, {"matching": found.total, "at_least": found.more})
 
 
 async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """Carry out the next part of a command. In the data of the page, `next` is None if it was the last part."""
-    command, asked = _command(params)
+    command, wanted = _command(params)
     upto, at = parameters.number(params, "upto"), parameters.number(params, "at", "seconds since 1970", _LATEST_S)
     if upto is None or at is None:
         raise RequestRefused(400, "Ask first: GET this address as JSON, then POST to the address that `next` names.")
-    place = Place(upto, at, parameters.number(params, "round", "0 or 1", 1) or 0, asked.after or 0)
+    round_, after = parameters.number(params, "round", "0 or 1", 1), parameters.number(params, "after")
+    place: Place | None = Place(upto, at, round_ or 0, after or 0)
     done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
-    searches = _searches(command, asked, place)
     until = time.monotonic() + WORK_S
-    while place.round < len(searches):
-        try:
-            ids, edge = await answers.pool.look(
-                dashboard_sql.matching, searches[place.round], after=place.after, upto=upto, most=job_commands.PAGE
-            )
+    try:
+        async for ids, following in answers.batches(wanted, place, paging.BATCH):
             if ids:
-                done += await actions.carry_out(answers, command, ids, {})
-        except SupervisorError as error:
-            trouble = problem(error)
-            return replace(_page(asked, done, place, trouble.data), status=trouble.status)
-        place.round, place.after = (place.round + 1, 0) if edge is None else (place.round, edge)
-        if time.monotonic() >= until:
-            break
-    return _page(asked, done, place if place.round < len(searches) else None, {})
+                done += await actions.carry_out(answers, command, ids, _options(params))
+            place = following
+            if time.monotonic() >= until:
+                break
+    except SupervisorError as error:
+        trouble = problem(error)
+        return replace(_page(params, wanted, done, place, trouble.data), status=trouble.status)
+    return _page(params, wanted, done, place, {})
 
 
-def _command(params: Mapping[str, str]) -> tuple[str, Asked]:
+def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     # A filter with a wrong name must not be ignored: the command would reach more jobs.
     if unknown := sorted(params.keys() - _KNOWN):
         raise RequestRefused(400, f"{unknown[0][:40]} is no filter. The filters are {', '.join(FILTERS)}.")
-    command, asked = parameters.choice(params, "order", REACHED), Asked.read(params)
+    command = parameters.choice(params, "order", JOB_COMMANDS)
     if command is None:
-        raise RequestRefused(400, f"order must be one of {', '.join(REACHED)}")
-    if not asked.reached(command):
-        raise RequestRefused(400, f"You cannot {command} jobs that are {asked.status}.")
-    return command, asked
+        raise RequestRefused(400, f"order must be one of {', '.join(JOB_COMMANDS)}")
+    return command, Asked.read(params).selection(actions.job_command(command, _options(params)).select)
 
 
-def _start(conn: Conn, schema: str) -> Place:
-    return Place(PsycopgAdapter(conn).run(job_commands.last_id(schema)), dashboard_sql.now(conn, schema))
+def _options(params: Mapping[str, str]) -> dict[str, str]:
+    """The delay of `reschedule`."""
+    return {name: params[name] for name in ("in", "unit") if params.get(name)}
 
 
-def _searches(command: str, asked: Asked, place: Place) -> list[Search]:
-    """Queued jobs come first. Otherwise each running job that stops would make room for one of them to start."""
-    search, statuses = asked.search(), asked.reached(command)
-    rounds = [("queued",), statuses] if len(statuses) > 1 else [statuses]
-    return [replace(search, wanted=replace(search.wanted, statuses=one), at=place.at) for one in rounds]
-
-
-def _page(asked: Asked, done: Done, place: Place | None, more: Mapping[str, Any]) -> Page:
-    filters = {name: value for name, value in asked.filters().items() if value}
+def _page(
+    params: Mapping[str, str], wanted: Selection, done: Done, place: Place | None, more: Mapping[str, Any]
+) -> Page:
+    filters = {name: value for name, value in Asked.read(params).filters.items() if value}
     counts = {name: getattr(done, name) for name in _COUNTS}
     following = None
     if place is not None:
-        following = "/jobs/all?" + urlencode({"order": done.command, **filters, **asdict(place), **counts})
+        query = {"order": done.command, **_options(params), **filters, **place._asdict(), **counts}
+        following = "/jobs/all?" + urlencode(query)
     return Page(
         "all_jobs.html",
         f"{done.command.capitalize()} all that match",
         {"order": done.command, "filter": filters, **counts, "next": following, **more},
-        {"so_far": done, "statuses": asked.status or " or ".join(asked.reached(done.command))},
+        {
+            "so_far": done,
+            "statuses": " or ".join(wanted.statuses),
+            "command": JOB_COMMANDS[done.command],
+            "names": FILTERS,
+            "delay": _options(params),
+        },
     )

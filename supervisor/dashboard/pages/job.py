@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from supervisor.control.story import steps_of, tell
-from supervisor.dashboard.actions import FORCE_S
+from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -23,6 +23,7 @@ MOST_SHOWN: Final = 256 * 1024
 _MOST_TEXT: Final = 200_000
 _MOST_STEPS: Final = 100
 _MOST_OF_VALUE: Final = 160
+_OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
 
@@ -81,6 +82,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
                 step.waits and step.kind not in ("signal", "jobs") and step.name.partition("#")[0] != TIMER_STEP
                 for step in steps
             ),
+            "other_commands": {
+                order: kind
+                for order, kind in JOB_COMMANDS.items()
+                if order not in _OWN_BUTTONS and row["status"] in kind.statuses
+            },
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,
             "grace_s": round(FORCE_S),

@@ -6,10 +6,11 @@ counts for its last error. A retried job counts for a week after its last failur
 Always true: every count stops at a limit, and so does the number of failures that are read.
 
 Elsewhere: which errors are alike, and how they are stored (functions/058_failures.sql); retrying all jobs of a failure
-(job_commands.py).
+(control/jobs.py).
 """
 
 import re
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
@@ -101,6 +102,11 @@ async def failures_async(conn: AsyncConnection, schema: str, *, limit: int) -> l
     async with conn.transaction():
         await conn.execute(PLANS)
         return [Failure(*row) for row in await rows(conn, schema, "failures", **_parameters(limit, None, None))]
+
+
+def dead_kinds(conn: Connection, schema: str, ids: Sequence[int]) -> list[tuple[int, str]]:
+    """The ids and kinds of those of *ids* that are dead or cancelled."""
+    return [(row[0], row[1]) for row in rows_sync(conn, schema, "dead_kinds", ids=list(ids))]
 
 
 def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str, object]:

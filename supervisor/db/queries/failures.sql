@@ -42,26 +42,9 @@ select l.failure, l.type, l.message, l.place, l.kind, l.job_id,
  order by l.at desc
 
 
--- dead_of_failure: find the next dead jobs of one kind of failure, in the order of ids.
+-- dead_kinds: read the kinds of dead and cancelled jobs.
 --
--- Params   failure. kind, queue: null matches any. older_s: only jobs that were enqueued longer ago. key: the job's
---          unique_key, ordering_key, concurrency_key or rate_key. after, upto: only ids above after, up to upto. limit:
---          the most ids returned. window: the most rows read.
--- Returns  one row: the ids, and the id from which to go on (null: all is read).
--- Locks    none.
--- Index    failed_job_dead, dead_letter_pkey.
-with looked as materialized (
-    select f.job_id as id,
-           (%(kind)s::text is null or d.kind = %(kind)s::text) and (%(queue)s::text is null or d.queue = %(queue)s::text)
-           and (%(older_s)s::float8 is null or d.created_at < now() - make_interval(secs => %(older_s)s::float8))
-           and (%(key)s::text is null or d.unique_key = %(key)s::text
-                or exists (select from {schema}.gated g where g.job_id = d.id
-                              and %(key)s::text in (g.ordering_key, g.concurrency_key, g.rate_key))) as fits
-      from (select x.job_id from {schema}.failed_job x
-             where x.failure = %(failure)s::text and x.dead and x.job_id > %(after)s::bigint and x.job_id <= %(upto)s::bigint
-             order by x.job_id limit %(window)s::integer) f
-      left join lateral (select y.* from {schema}.dead_letter y where y.id = f.job_id offset 0) d on true),
-chosen as (select l.id from looked l where l.fits order by l.id limit %(limit)s::integer)
-select array(select c.id from chosen c order by c.id),
-       case when (select count(*) from chosen) = %(limit)s::integer then (select max(c.id) from chosen c)
-            when (select count(*) from looked) = %(window)s::integer then (select max(l.id) from looked l) end
+-- Params   ids.
+-- Returns  id, kind; in the order of ids. An id is missing if the job is not dead or cancelled.
+-- Index    dead_letter_pkey.
+select d.id, d.kind from {schema}.dead_letter d where d.id = any (%(ids)s::bigint[]) order by d.id

@@ -1,136 +1,30 @@
-"""Operations for commands that reach many jobs: cancel, retry, reschedule, and release an ordering key.
+"""The statements of commands for jobs, as operations for any connection. Each takes the ids of one batch.
 
-    for_each(filter, ...) --matching--> ids, page by page --> cancel | retry | reschedule | release_order
-
-Programs, the command line and the dashboard all use this module. On an autocommit connection each page is committed by
-itself. So no worker waits long, and if the command is interrupted, the finished pages stay done. In a transaction all
-pages are part of the transaction.
-
-Always true: a filter does not reach jobs that were enqueued after `last_id` was read. No statement reads more than
-20,000 rows, even if few of them match.
-
-Elsewhere: what a command does to a job (functions/080_operate.sql); the same filters as SQL functions, for other
-languages (functions/081_bulk.sql); the callers (control/jobs.py, cli/job_commands.py, dashboard/actions.py).
+Elsewhere: what a command does to a job (functions/080_operate.sql); finding jobs by a filter (finding.py); the only
+caller (control/).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import array, ask
+from supervisor.db.sending import ask
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
-    from supervisor.db.queries.operator import Filter
 
-PAGE: Final = 1000
-_WINDOW: Final = 20_000
-_COUNTED_AT_ONCE: Final = 10_000
 _TRIES: Final = 3
 _DEADLOCK: Final = "40P01"
 _KEY_TAKEN: Final = "23505"
 _NO_STEP: Final = "22023"
 
 T = TypeVar("T")
-
-
-def last_id(schema: str) -> Operation[int]:
-    """The highest job id at this moment."""
-    [row] = yield from ask(schema, "last_id")
-    return int(row[0])
-
-
-def for_each(schema: str, wanted: Filter, upto: int, command: Callable[[list[int]], Operation[Any]]) -> Operation[None]:
-    """Apply *command*, page by page, to all jobs that match *wanted* and have an id up to *upto*."""
-    # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
-    # second pass also finds jobs that have gone back to the queue meanwhile.
-    both = {"queued", "running"} <= set(wanted.statuses)
-    for one in [replace(wanted, statuses=("queued",)), wanted] if both else [wanted]:
-        after: int | None = 0
-        while after is not None:
-            ids, after = yield from matching(schema, one, after=after, upto=upto, most=PAGE)
-            if ids:
-                yield from command(ids)
-
-
-def all_matching(schema: str, wanted: Filter) -> Operation[list[int]]:
-    """The ids of all jobs that match *wanted* now, in their order."""
-    upto = yield from last_id(schema)
-    found: list[int] = []
-    after: int | None = 0
-    while after is not None:
-        ids, after = yield from matching(schema, wanted, after=after, upto=upto, most=_COUNTED_AT_ONCE)
-        found += ids
-    return found
-
-
-def for_ids(ids: Sequence[int], command: Callable[[list[int]], Operation[Any]]) -> Operation[None]:
-    """Apply *command* to the jobs with these *ids*, page by page."""
-    for start in range(0, len(ids), PAGE):
-        yield from command(list(ids[start : start + PAGE]))
-
-
-def matching(
-    schema: str, wanted: Filter, *, after: int, upto: int, most: int
-) -> Operation[tuple[list[int], int | None]]:
-    """Return the next ids above *after* that match *wanted*, and the id from which to go on. None: all is read."""
-    if wanted.among is not None:
-        ids, edge = yield from matching(schema, replace(wanted, among=None), after=after, upto=upto, most=most)
-        return [one for one in ids if one in wanted.among], edge
-    if wanted.failure is not None:
-        [row] = yield from ask(
-            schema,
-            "dead_of_failure",
-            failure=wanted.failure,
-            kind=wanted.kind,
-            queue=wanted.queue,
-            older_s=wanted.older_s,
-            key=wanted.key,
-            after=after,
-            upto=upto,
-            limit=most,
-            window=_WINDOW,
-        )
-        return list(row[0]), row[1]
-    [row] = yield from ask(
-        schema,
-        "matching",
-        living="queued" in wanted.statuses or "running" in wanted.statuses,
-        statuses=array(wanted.statuses),
-        scheduled=wanted.scheduled,
-        kind=wanted.kind,
-        queue=wanted.queue,
-        older_s=wanted.older_s,
-        key=wanted.key,
-        after=after,
-        upto=upto,
-        limit=most,
-        window=_WINDOW,
-    )
-    return list(row[0]), row[1]
-
-
-def count(schema: str, wanted: Filter, upto: int, *, most: int) -> Operation[tuple[int, list[int]]]:
-    """Count the jobs that match *wanted*, and return the first ids too. Counting stops above *most*."""
-    total, first = 0, list[int]()
-    after: int | None = 0
-    while after is not None and total <= most:
-        ids, after = yield from matching(schema, wanted, after=after, upto=upto, most=_COUNTED_AT_ONCE)
-        first = first or ids
-        total += len(ids)
-    return total, first
-
-
-def dead_kinds(schema: str, ids: Sequence[int]) -> Operation[list[tuple[int, str]]]:
-    """The ids and kinds of those of *ids* that are dead or cancelled."""
-    return [(row[0], row[1]) for row in (yield from ask(schema, "dead_kinds", ids=numbers(ids)))]
 
 
 def retried(schema: str, ids: Sequence[int]) -> Operation[tuple[int, int]]:

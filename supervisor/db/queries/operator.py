@@ -5,14 +5,13 @@ The command line opens a sync connection for each command. The dashboard has con
 
 Always true: every statement has a time limit. Every error is a SupervisorError with a text of one line.
 
-Elsewhere: commands (job_commands.py); the state of the whole queue (status.py); lists of jobs (dashboard.py); the
+Elsewhere: commands (job_commands.py); the state of the whole queue (status.py); lists of jobs (finding.py); the
 statements of workers and parents (worker.py, parent.py); output (cli/, dashboard/).
 """
 
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -49,38 +48,6 @@ class StatementRefused(SupervisorError):
         if self.sqlstate == "42501":
             return f"the database refused: {self.reason}{code}: grant the right to this role, or use a role that has it"
         return f"the database refused: {self.reason}{code}"
-
-
-@dataclass(frozen=True, slots=True)
-class Filter:
-    """Which jobs a command or a list is about. A field that is None does not restrict the jobs.
-
-    Attributes:
-        scheduled: True: only queued jobs that are due later.
-        older_s: Only jobs that were enqueued longer ago than this, in seconds.
-        key: Only jobs with this unique, ordering, concurrency or rate key.
-        failure: Only jobs with this failure (failures.py). Commands reach only those of them that are dead.
-        among: Only jobs with one of these ids. This is for commands, not for lists.
-    """
-
-    statuses: tuple[str, ...]
-    queue: str | None = None
-    kind: str | None = None
-    scheduled: bool | None = None
-    older_s: float | None = None
-    key: str | None = None
-    failure: str | None = None
-    among: frozenset[int] | None = None
-
-    def parameters(self) -> dict[str, object]:
-        return {
-            "statuses": list(self.statuses),
-            "queue": self.queue,
-            "kind": self.kind,
-            "scheduled": self.scheduled,
-            "older_s": self.older_s,
-            "key": self.key,
-        }
 
 
 @contextmanager

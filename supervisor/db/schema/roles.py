@@ -318,6 +318,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "retry_job": _OPERATOR,
     "cancel_job": _OPERATOR,
     "cancels_of": _WORKER,
+    "find_jobs": ("worker", "operator", "reader"),
     "matching": ("operator", "reader"),
     "key_usage": ("operator", "reader"),
     "cancel_jobs": _OPERATOR,

@@ -1,69 +1,19 @@
--- matching: find the next ids that match a filter, among queued and running jobs or among dead letters, in the order of
--- ids.
+-- matching: find_jobs for the functions below, and for the previous release, which calls it with these parameters.
 --
--- Params   p_living: true reads job, false dead_letter. p_statuses: queued, running; or dead, cancelled. p_scheduled:
---          if true, only queued jobs that are due later (for a job at a gate, its own time counts); null: all. p_kind,
---          p_queue: null matches any. p_older_than: only jobs that were enqueued longer ago than this. p_key: the job's
---          unique_key, ordering_key, concurrency_key or rate_key. p_after, p_upto: only ids above p_after, up to
---          p_upto. p_most: the most ids returned. p_window: the most rows read, so that a filter that matches few rows
---          does not read all of them at once.
+-- Params   p_statuses: queued, running; or dead, cancelled. p_scheduled: if true, only queued jobs that are due later.
+--          p_living is not needed. The others are conditions and parameters of find_jobs; a null condition matches any job.
 -- Returns  the ids, and the id from which to go on (p_after of the next call); null: all is read.
--- Locks    none. A command for these jobs changes those that are still there.
--- Index    job_pkey, dead_letter_pkey, from p_after on.
 -- Rights   as retry_job.
 create or replace function {schema}.matching(
     p_living boolean, p_statuses text[], p_scheduled boolean, p_kind text, p_queue text, p_older_than interval, p_key text,
     p_after bigint, p_upto bigint, p_most integer, p_window integer, out ids bigint[], out edge bigint
-) language plpgsql stable security definer
-set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
-declare
-    v_before timestamptz := clock_timestamp() - p_older_than;
-    v_looked bigint;
-    v_last   bigint;
-begin
-    if p_living then
-        with looked as materialized (
-            select j.id,
-                   case when j.lease is null then 'queued' else 'running' end = any (p_statuses)
-                   and (p_scheduled is null or j.run_at > now()
-                        and (j.gated is not true or not exists (
-                             select from {schema}.gated g
-                              where g.job_id = j.id and g.gate is not null and g.due_at <= now())))
-                   and (p_kind is null or j.kind = p_kind)
-                   and (p_queue is null or j.queue = p_queue)
-                   and (v_before is null or j.created_at < v_before)
-                   and (p_key is null or j.unique_key = p_key
-                        or (j.gated and exists (select from {schema}.gated g where g.job_id = j.id
-                                                   and p_key in (g.ordering_key, g.concurrency_key, g.rate_key)))) as fits
-              from {schema}.job j
-             where j.id > p_after and j.id <= p_upto
-             order by j.id limit p_window)
-        select array(select l.id from looked l where l.fits order by l.id limit p_most),
-               (select count(*) from looked), (select max(l.id) from looked l)
-          into ids, v_looked, v_last;
-    else
-        with looked as materialized (
-            select d.id,
-                   d.status = any (p_statuses)
-                   and (p_kind is null or d.kind = p_kind)
-                   and (p_queue is null or d.queue = p_queue)
-                   and (v_before is null or d.created_at < v_before)
-                   and (p_key is null or d.unique_key = p_key
-                        or exists (select from {schema}.gated g where g.job_id = d.id
-                                      and p_key in (g.ordering_key, g.concurrency_key, g.rate_key))) as fits
-              from {schema}.dead_letter d
-             where d.id > p_after and d.id <= p_upto
-             order by d.id limit p_window)
-        select array(select l.id from looked l where l.fits order by l.id limit p_most),
-               (select count(*) from looked), (select max(l.id) from looked l)
-          into ids, v_looked, v_last;
-    end if;
-    if cardinality(ids) = p_most then
-        edge := ids[p_most];
-    elsif v_looked = p_window then
-        edge := v_last;
-    end if;
-end
+) language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select f.ids, f.edge
+      from {schema}.find_jobs(jsonb_strip_nulls(jsonb_build_object(
+               'status', case when p_scheduled then array['scheduled'] else p_statuses end, 'kind', p_kind, 'queue', p_queue,
+               'older_than', extract(epoch from now() - (now() - p_older_than)), 'key', p_key)),
+           p_after, p_upto, null, p_window, p_most) f
+     where p_after is not null
 $fn$;
 
 -- cancel_jobs: cancel the jobs that match a filter, one batch at a time. A command of operators, for every language:

@@ -1,0 +1,221 @@
+"""Reads the jobs that match a filter, a part at a time. Its cost does not depend on how many jobs there are.
+
+    page         a page of a list, in either direction; latest has only the ids
+    running      the jobs that are claimed now
+    next_batch   the next jobs for a command, and the Place from which to go on; batches and count repeat it
+
+A filter that matches few rows would have to read all of them. So each statement reads a limited range of ids and says
+how far it has read. Any process can go on from there.
+
+Always true: a command never reaches jobs that were enqueued after its first Place was made.
+
+Elsewhere: the filter (selection.py); the statements (db/queries/finding.py).
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_right
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from supervisor.db.queries import finding
+from supervisor.db.queries.finding import JobRow
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.control.selection import Selection
+
+BATCH: Final = 1_000
+"""The most jobs that one statement of a command changes."""
+_FIRST_LOOK: Final = 1_000
+_LARGEST_LOOK: Final = 16_000
+_LARGEST_SLOW_LOOK: Final = 4_000
+_GROWTH: Final = 4
+
+
+def _largest_look(wanted: Selection) -> int:
+    """The most rows of a table that one statement may read."""
+    return _LARGEST_SLOW_LOOK if wanted.slow else _LARGEST_LOOK
+
+
+@dataclass(frozen=True, slots=True)
+class JobPage:
+    """A page of jobs, latest first.
+
+    Attributes:
+        older: The next page has the ids below this one. None: there is no next page.
+        newer: The previous page has the ids above this one. None: there is no previous page.
+        looked: How many jobs were read for this page.
+        stopped: Whether the time was up before the page was full.
+    """
+
+    rows: list[JobRow]
+    older: int | None
+    newer: int | None
+    looked: int
+    stopped: bool
+
+
+def page(
+    schema: str,
+    wanted: Selection,
+    *,
+    before: int | None = None,
+    after: int | None = None,
+    limit: int,
+    patience_s: float | None = None,
+) -> Operation[JobPage]:
+    """List the jobs with ids just below *before* (None: the latest jobs), or those just above *after*.
+
+    Args:
+        limit: How many jobs fit on the page.
+        patience_s: After this time no further statement is sent. None: read until the page is full or all is read.
+    """
+    if after is not None:
+        rows, edge, looked = yield from _fill(schema, wanted, after, limit, patience_s, rising=True)
+        if edge is not None or len(rows) == limit:
+            return JobPage(rows[::-1], rows[0].id if rows else after + 1, edge, looked, len(rows) < limit)
+        before = None  # no job is newer, so this is the first page: read it from the top, which fills it
+    rows, edge, looked = yield from _fill(schema, wanted, before, limit, patience_s, rising=False)
+    newer = None if before is None else rows[0].id if rows else before - 1
+    return JobPage(rows, edge, newer, looked, edge is not None and len(rows) < limit)
+
+
+def _fill(
+    schema: str, wanted: Selection, edge: int | None, limit: int, patience_s: float | None, *, rising: bool
+) -> Operation[tuple[list[JobRow], int | None, int]]:
+    """Read from *edge* on until the page is full. Return its rows, the new edge, and how many jobs were read."""
+    began = time.monotonic()
+    window = _FIRST_LOOK if wanted.narrow else limit + 1
+    rows: list[JobRow] = []
+    looked = 0
+    while True:
+        after, upto = (edge, None) if rising or edge is None else (None, edge - 1)
+        look = yield from finding.find(
+            schema, wanted.document(), after=after, upto=upto, window=window, most=limit + 1 - len(rows), whole=True
+        )
+        rows, edge, looked = rows + look.rows, look.edge, looked + look.looked
+        if len(rows) > limit:
+            return rows[:limit], rows[limit - 1].id, looked
+        if edge is None or (patience_s is not None and time.monotonic() - began >= patience_s):
+            return rows, edge, looked
+        window = min(_largest_look(wanted), max(_FIRST_LOOK, window * _GROWTH))
+
+
+def latest(schema: str, wanted: Selection, most: int) -> Operation[list[int]]:
+    """The ids of the *most* latest jobs that match."""
+    ids: list[int] = []
+    upto = None
+    while True:
+        look = yield from finding.find(
+            schema, wanted.document(), after=None, upto=upto, window=_largest_look(wanted), most=most - len(ids)
+        )
+        ids += look.ids
+        if look.edge is None or len(ids) == most:
+            return ids
+        upto = look.edge - 1
+
+
+def running(schema: str, wanted: Selection, *, limit: int) -> Operation[JobPage]:
+    """List the jobs of *wanted* that are claimed now, the latest start first. `stopped` means that there are more.
+
+    A job is missed if its worker has not yet reported it and many other jobs stand before it in its lane.
+    """
+    ids, looked = yield from finding.claimed_ids(schema, wanted.conditions.get("queue"))
+    look = yield from finding.find(
+        schema, wanted.document(), after=None, upto=None, among=ids, window=len(ids) + 1, whole=True
+    )
+    rows = sorted(look.rows, key=lambda row: (row.started_at or row.created_at, row.id), reverse=True)
+    return JobPage(rows[:limit], None, None, looked, len(rows) > limit)
+
+
+class Place(NamedTuple):
+    """How far a command for all matching jobs has come.
+
+    Attributes:
+        upto: The highest id when the command began.
+        at: The second since 1970 in which an operator was asked. Jobs that have reached the selected statuses later do
+            not match, so a batch whose answer was lost may be sent again. None: they match.
+        round: 1 if the queued jobs are dealt with, and the others follow.
+        after: The last id of this round that is dealt with.
+    """
+
+    upto: int
+    at: int | None = None
+    round: int = 0
+    after: int = 0
+
+
+def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
+    """The first place of a command that begins now. Only if it is *timed*, it has an `at`."""
+    upto, now = yield from finding.last_id(schema)
+    return Place(upto, now if timed else None)
+
+
+def next_batch(
+    schema: str, wanted: Selection, place: Place, *, window: int | None = None, most: int | None = BATCH
+) -> Operation[tuple[list[int], Place | None]]:
+    """Return the next ids that match, perhaps none, and the place after them. It is None if all jobs are read."""
+    # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
+    # second round also finds jobs that have gone back to the queue meanwhile.
+    queued_first = place.round == 0 and {"queued", "running"} <= set(wanted.statuses)
+    document = (replace(wanted, statuses=("queued",)) if queued_first else wanted).document(place.at)
+    window, among = window or _largest_look(wanted), wanted.among
+    if among is not None:
+        window, start = BATCH, bisect_right(among, place.after)
+        among = tuple(one for one in among[start : start + window] if one <= place.upto)
+    look = yield from finding.find(
+        schema, document, after=place.after, upto=place.upto, among=among, window=window, most=most
+    )
+    if look.edge is not None and look.edge < place.upto:
+        return look.ids, place._replace(after=look.edge)
+    return look.ids, place._replace(round=1, after=0) if queued_first else None
+
+
+def batches(
+    schema: str, jobs: Selection | list[int], use: Callable[[list[int]], Operation[None]], start: Place | None = None
+) -> Operation[None]:
+    """Call *use* for each batch of *jobs*: ids, or all jobs that match from the place *start* on."""
+    if isinstance(jobs, list):
+        for first in range(0, len(jobs), BATCH):
+            yield from use(jobs[first : first + BATCH])
+        return
+    place: Place | None = start or (yield from begin(schema))
+    while place is not None:
+        ids, place = yield from next_batch(schema, jobs, place)
+        if ids:
+            yield from use(ids)
+
+
+class Counted(NamedTuple):
+    """How many jobs match, the first ids of them, and whether counting stopped early."""
+
+    total: int
+    ids: list[int]
+    more: bool
+
+
+def count(
+    schema: str,
+    wanted: Selection,
+    start: Place | None = None,
+    *,
+    most: int | None = None,
+    patience_s: float | None = None,
+    kept: int | None = 0,
+) -> Operation[Counted]:
+    """Count the jobs that match. Counting stops above *most*, or after *patience_s*. Keep *kept* ids; None: all."""
+    began = time.monotonic()
+    total, found = 0, list[int]()
+    place: Place | None = (start or (yield from begin(schema)))._replace(round=1)
+    while place is not None:
+        ids, place = yield from next_batch(schema, wanted, place, most=None)
+        total += len(ids)
+        found += ids if kept is None else ids[: kept - len(found)]
+        if most is not None and total > most:
+            return Counted(most, found, True)
+        if patience_s is not None and time.monotonic() - began >= patience_s:
+            break
+    return Counted(total, found, place is not None)

@@ -1,0 +1,217 @@
+"""The filter: which jobs a list or a command is about.
+
+    JobFilter --> keywords in Python, options of the command line and of MCP, fields of the dashboard and the admin
+                     '--select()--> Selection --> find_jobs() in SQL
+
+To add a condition, give it a line in JobFilter, and its name and its test in db/schema/functions/079_filter.sql.
+
+Always true: an invalid or unknown condition is refused before any statement is sent. It is never ignored.
+
+Elsewhere: reading the jobs that match (paging.py); the commands (jobs.py).
+"""
+
+import inspect
+import json
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
+
+from supervisor.db.queries.failures import check_failure
+from supervisor.errors import InvalidJob
+from supervisor.model.job_options import check_seconds
+from supervisor.model.payload import check_key, check_name, check_text, encode_value
+from supervisor.runtime.durations import seconds
+
+StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
+STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
+_MOST_BYTES: Final = 100_000
+_MOST_AGE_S: Final = 100 * 366 * 86_400.0
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class Condition(NamedTuple):
+    """One condition of the filter.
+
+    Attributes:
+        help: What it does, as a sentence.
+        check: Turns a value into JSON data for the SQL, or raises InvalidJob for the name that it gets.
+        metavar: The kind of value, in capitals.
+        read: Turns a text that someone has typed into a value, or raises ValueError.
+        many: It takes several values, and `check` gets a list. In a text, commas separate them.
+        slow: Testing it reads a long text of each job.
+        address: Its name in addresses of the dashboard, if that differs.
+    """
+
+    help: str
+    check: Callable[[str, Any], object]
+    metavar: str = "TEXT"
+    read: Callable[[str], object] = str
+    many: bool = False
+    slow: bool = False
+    address: str | None = None
+
+
+def _age(name: str, value: object) -> float:
+    return check_seconds(name, value, _MOST_AGE_S, zero=True)
+
+
+def _text(name: str, value: object) -> str:
+    return check_text(name, value, max_bytes=_MOST_BYTES)
+
+
+def _contained(name: str, value: object) -> dict[str, object]:
+    """A JSON object or array must be contained in the payload. Any other text must occur in it, as it is or escaped.
+
+    JSON that PostgreSQL's jsonb cannot store (NUL, lone surrogates, huge numbers) counts as text.
+    """
+    if isinstance(value, Mapping | list):
+        return {"json": str(encode_value(value, field=name, max_bytes=_MOST_BYTES))}
+    text = _text(name, value)
+    try:
+        parsed = json.loads(text)
+        sound = json.dumps(parsed, ensure_ascii=False, allow_nan=False).encode("utf-8")
+    except (ValueError, RecursionError):
+        parsed, sound = None, b""
+    if isinstance(parsed, dict | list) and b"\\u0000" not in sound:
+        return {"json": text}
+    return {"texts": sorted({text.lower(), json.dumps(text, ensure_ascii=False)[1:-1].lower()})}
+
+
+class JobFilter(TypedDict, total=False):
+    """The keywords that select jobs. A job must meet all that are given. None means not given."""
+
+    status: Annotated[
+        StatusWord | Iterable[StatusWord] | None,
+        Condition(
+            "Only jobs with this status. Of the queued jobs, scheduled ones are due later, and waiting ones wait in a "
+            "step.",
+            lambda name, words: [check_key(name, word).strip().lower() for word in words],
+            "STATUS",
+            many=True,
+        ),
+    ]
+    queue: Annotated[str | None, Condition("Only jobs of this queue.", check_name)]
+    kind: Annotated[str | None, Condition("Only jobs of this kind.", check_name)]
+    key: Annotated[str | None, Condition("Only jobs with this unique, ordering, concurrency or rate key.", check_key)]
+    failure: Annotated[
+        str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
+    ]
+    older_than: Annotated[
+        timedelta | float | None,
+        Condition("Only jobs enqueued longer ago than this: 90 (seconds), 10m, 6h, 2d.", _age, "LENGTH", seconds),
+    ]
+    within: Annotated[
+        timedelta | float | None,
+        Condition(
+            "Only jobs that have ended within this time, or were enqueued within it and have not ended.",
+            _age,
+            "LENGTH",
+            seconds,
+            address="range",
+        ),
+    ]
+    payload_contains: Annotated[
+        str | Mapping[str, Any] | list[Any] | None,
+        Condition(
+            'Only jobs whose payload contains this text, or this JSON: {"user_id": 7}. Payloads that are encrypted or '
+            "not kept are not searched.",
+            _contained,
+            slow=True,
+            address="q",
+        ),
+    ]
+    error_contains: Annotated[
+        str | None, Condition("Only jobs with this text in their last error.", _text, slow=True, address="error_text")
+    ]
+
+
+CONDITIONS: Final[Mapping[str, Condition]] = {name: get_args(one)[1] for name, one in JobFilter.__annotations__.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """A filter that was checked.
+
+    Attributes:
+        conditions: All conditions but the status, as the SQL takes them.
+        among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
+    """
+
+    statuses: tuple[str, ...]
+    conditions: Mapping[str, Any] = field(default_factory=dict)
+    among: tuple[int, ...] | None = None
+
+    @property
+    def narrow(self) -> bool:
+        """Whether it may match so few jobs that many rows must be read for a page."""
+        return bool(self.conditions) or {"queued", "dead", "done"}.isdisjoint(self.statuses)
+
+    @property
+    def slow(self) -> bool:
+        """Whether testing a job takes long."""
+        return any(CONDITIONS[name].slow for name in self.conditions)
+
+    def document(self, at: int | None = None) -> dict[str, object]:
+        """The filter as the SQL takes it. *at* is when an operator was asked, in seconds since 1970."""
+        return {"status": self.statuses, **self.conditions, **({} if at is None else {"at": at})}
+
+
+def status_words(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:
+    """The values of `status` that select among jobs with these *statuses*."""
+    known = (*statuses, "scheduled", "waiting") if "queued" in statuses else statuses
+    return tuple(word for word in get_args(StatusWord) if word in known)
+
+
+def given(values: Mapping[str, Any]) -> dict[str, Any]:
+    """The conditions of *values* that are not None. Raises TypeError for a name that is no condition."""
+    if unknown := sorted(values.keys() - CONDITIONS.keys()):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}: the filters are {', '.join(CONDITIONS)}")
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, any_name: bool = False) -> Selection:
+    """Check the conditions *values*, for jobs with these *statuses*. Raises InvalidJob.
+
+    Args:
+        any_name: Also accept names that enqueueing refuses. Pages link to the names of jobs that plain SQL has added.
+    """
+    conditions: dict[str, Any] = {}
+    for name, value in given(values).items():
+        one = CONDITIONS[name]
+        if one.many:
+            value = [value] if isinstance(value, str) or not isinstance(value, Iterable) else list(value)
+            if not value:
+                raise InvalidJob(name, "must not be empty")
+        conditions[name] = (_text if any_name and one.check is check_name else one.check)(name, value)
+    words = tuple(dict.fromkeys(conditions.pop("status", statuses)))
+    if not set(words) <= set(status_words(statuses)):
+        raise InvalidJob("status", f"must be one of {', '.join(status_words(statuses))}")
+    return Selection(words, conditions)
+
+
+def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
+    """The values of the conditions that someone has typed. Raises InvalidJob."""
+    values: dict[str, Any] = {}
+    for name, text in given(texts).items():
+        one = CONDITIONS[name]
+        try:
+            if not one.many:
+                values[name] = one.read(text)
+            elif parts := [text] if isinstance(text, str) else text:
+                values[name] = [one.read(word.strip()) for part in parts for word in part.split(",")]
+        except (ValueError, OverflowError) as error:
+            raise InvalidJob(name, str(error)) from None
+    return values
+
+
+def with_filter(function: F) -> F:
+    """Show the conditions as keywords of *function*, in its signature and its help. It takes them as `**filters`."""
+    signature = inspect.signature(function)
+    *own, _ = signature.parameters.values()
+    keywords = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in CONDITIONS]
+    vars(function)["__signature__"] = signature.replace(parameters=[*own, *keywords])
+    lines = [f"    {name}: {one.help}" for name, one in CONDITIONS.items()]
+    function.__doc__ = "\n".join([inspect.getdoc(function) or "", "", "Filters:", *lines])
+    return function

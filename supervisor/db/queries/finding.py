@@ -1,0 +1,109 @@
+"""The statements that find jobs by a filter.
+
+Always true: each statement limits the rows that it reads, not only those that it returns. None counts all rows or skips
+rows by an offset.
+
+Elsewhere: what matches (functions/079_filter.sql); the only caller (control/paging.py).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from supervisor.db.arrays import numbers
+from supervisor.db.sending import ask, moment
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+_FRONT_ROWS: Final = 20_000
+
+
+@dataclass(frozen=True, slots=True)
+class JobRow:
+    """A line of a list of jobs."""
+
+    id: int
+    status: str
+    queue: str
+    kind: str
+    priority: int
+    attempts: int
+    max_attempts: int
+    crashes: int
+    run_at: datetime
+    created_at: datetime
+    started_at: datetime | None
+    finished_at: datetime | None
+    reason: str | None
+    last_error: str | None
+    waits_for: str | None = None
+    """What a queued job waits for: a gate, a need, or the kind of a step. None: it may run when it is due."""
+
+
+class Look(NamedTuple):
+    """What one statement has found, in the order of reading.
+
+    Attributes:
+        edge: The last id that is dealt with. None: all is read.
+        looked: How many rows were read.
+    """
+
+    ids: list[int]
+    edge: int | None
+    looked: int
+    rows: list[JobRow]
+
+
+def find(
+    schema: str,
+    wanted: Mapping[str, object],
+    *,
+    after: int | None,
+    upto: int | None,
+    window: int,
+    most: int | None = None,
+    among: Sequence[int] | None = None,
+    whole: bool = False,
+) -> Operation[Look]:
+    """Read the next *window* jobs of each table, and return the *most* first that match.
+
+    Args:
+        after: Read the ids above this one, rising. None: read falling ids.
+        upto: Read no id above this one.
+        among: Read only these ids. They are in the order of reading, and at most *window*.
+        whole: Return the rows too.
+    """
+    [(ids, edge, looked, rows)] = yield from ask(
+        schema,
+        "find_jobs",
+        filter=json.dumps(wanted, ensure_ascii=False),
+        after=after,
+        upto=upto,
+        among=None if among is None else numbers(among),
+        window=window,
+        most=most,
+        whole=whole,
+    )
+    return Look(list(ids), edge, looked, [_row(one) for one in json.loads(rows or "[]")])
+
+
+def _row(values: dict[str, Any]) -> JobRow:
+    values |= {name: moment(value) for name, value in values.items() if name.endswith("_at")}
+    return JobRow(**{field.name: values[field.name] for field in fields(JobRow)})
+
+
+def last_id(schema: str) -> Operation[tuple[int, int]]:
+    """The highest job id at this moment, and this moment in seconds since 1970."""
+    [row] = yield from ask(schema, "last_id")
+    return row[0], row[1]
+
+
+def claimed_ids(schema: str, queue: object) -> Operation[tuple[list[int], int]]:
+    """The ids of jobs that may be claimed now, at least those of *queue*, and how many rows were read for them."""
+    [row] = yield from ask(schema, "claimed_ids", queue=queue, rows=_FRONT_ROWS)
+    return list(row[0]), row[1]

@@ -1,0 +1,52 @@
+-- find_jobs: read the next jobs, and return those that match a filter. See functions/079_filter.sql.
+--
+-- Params   as those of the function. whole: also return the line of a list for each job.
+-- Returns  one row: ids, edge, looked, and the lines as JSON text (null: none), in the order of ids.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+select f.ids, f.edge, f.looked,
+       (select json_agg(j order by i.place)::text
+          from unnest(f.ids) with ordinality as i (id, place)
+         cross join lateral (
+               select id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
+                      finished_at, reason, left(last_error, 2000) as last_error, waits_for {added_columns}
+                 from {schema}.jobs where id = i.id offset 0) j
+         where %(whole)s::boolean)
+  from {schema}.find_jobs(%(filter)s::jsonb, %(after)s::bigint, %(upto)s::bigint, %(among)s::bigint[], %(window)s::integer,
+                          %(most)s::integer) f
+
+
+-- last_id: read the highest job id. A long command leaves out jobs above it, so that it ends while new jobs are added.
+--
+-- Returns  one row: the id (0 when there are no jobs), and the database's time in whole seconds since 1970.
+-- Index    job_pkey, dead_letter_pkey, history_id, from their upper ends.
+select greatest((select max(id) from {schema}.job), (select max(id) from {schema}.dead_letter),
+                (select max(id) from {schema}.history), 0),
+       floor(extract(epoch from clock_timestamp()))::bigint
+
+
+-- claimed_ids: find the jobs that may be claimed now.
+--
+-- No index has the running jobs, because claims must stay cheap. So this reads what workers have reported, and the
+-- first rows of each lane, where claimed rows are.
+-- Params   rows: how many rows to read from the lanes together; each gets 50 to 1,000 of them. queue: null reads all lanes.
+-- Returns  one row: the ids, and how many rows were read.
+-- Locks    none.
+-- Index    job_lane from each lane's start.
+with said as (
+    select (one.job ->> 'id')::bigint as id
+      from {schema}.session s
+     cross join lateral jsonb_array_elements(
+           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as one (job)
+     where s.closed_at is null and one.job ->> 'id' ~ '^[0-9]{1,18}$'),
+front as materialized (
+    select x.id, x.lease
+      from (select l.queue, l.priority from {schema}.lane l
+             where %(queue)s::text is null or l.queue = %(queue)s::text
+             order by l.queue, l.priority limit 1000) l
+     cross join lateral (
+           select j.id, j.lease from {schema}.job j
+            where j.queue = l.queue and j.priority = l.priority and j.run_at <= now()
+            order by j.run_at, j.id + 0
+            limit (select greatest(50, least(1000, %(rows)s::integer / greatest(1, count(*)))) from {schema}.lane)) x)
+select array(select id from said union select id from front where lease is not null),
+       (select count(*) from front) + (select count(*) from said)

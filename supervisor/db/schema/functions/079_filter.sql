@@ -1,0 +1,92 @@
+-- find_jobs: read the next jobs in the order of ids, and return those that match a filter. Every list and every command
+-- finds its jobs here.
+--
+-- A filter that matches few jobs would have to read all of them. So one call reads at most p_window rows of each table,
+-- and the next call goes on from the edge.
+-- Params   p_filter: an object. status: the words that match, which also decide what tables are read. at: the second
+--          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
+--          keys are the conditions of control/selection.py, with lengths of time in seconds.
+--          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
+--          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
+-- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
+-- Locks    none. A command for these jobs changes those that are still there.
+-- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth.
+-- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
+--          constants only.
+-- Rights   those of its owner, as retry_job.
+create or replace function {schema}.find_jobs(
+    p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
+    out ids bigint[], out edge bigint, out looked bigint
+) language plpgsql stable security definer
+set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
+declare
+    v_known constant text[] := '{status, at, queue, kind, key, failure, older_than, within, payload_contains, error_contains}';
+    v_fits  constant text := $fits$
+        ($1 -> 'status' ? x.status
+         or x.status = 'queued' and (
+                $1 -> 'status' ? 'scheduled' and now() < coalesce(
+                    (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
+             or $1 -> 'status' ? 'waiting' and x.gated
+                and exists (select from {schema}.step s where s.job_id = x.id and s.state = 'waiting' offset 0)))
+        and (not $1 ? 'at' or $1 -> 'status' ? 'queued' or x.status = 'queued'
+             or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(($1 ->> 'at')::bigint + 1))
+        and (not $1 ? 'queue' or x.queue = $1 ->> 'queue')
+        and (not $1 ? 'kind' or x.kind = $1 ->> 'kind')
+        and (not $1 ? 'key' or x.unique_key = $1 ->> 'key' or x.gated and exists (
+                 select from {schema}.gated g
+                  where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
+        and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
+        and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
+        and (not $1 ? 'within'
+             or coalesce(x.finished_at, x.created_at) >= $6 - make_interval(secs => ($1 ->> 'within')::float8))
+        and (not $1 ? 'error_contains' or strpos(lower(x.last_error), lower($1 ->> 'error_contains')) > 0)
+        and (not $1 ? 'payload_contains' or x.payload @> ($1 #>> '{payload_contains, json}')::jsonb
+             or strpos(lower(x.payload::text), $1 #>> '{payload_contains, texts, 0}') > 0
+             or strpos(lower(x.payload::text), $1 #>> '{payload_contains, texts, 1}') > 0)
+    $fits$;
+    v_order constant text := case when p_after is null then ' order by id desc ' else ' order by id ' end;
+    v_next  text := ' id > coalesce($2, -1) and id <= coalesce($3, 9223372036854775807) ' || v_order || ' limit $4 ';
+    v_sign  constant integer := case when p_after is null then -1 else 1 end;
+begin
+    -- A condition that is ignored would let a command reach more jobs.
+    if p_filter - v_known <> '{}' then
+        raise exception 'these functions do not know the filter %', p_filter - v_known using errcode = '42883';
+    end if;
+    -- If an index knows which jobs can match, only these are read.
+    if p_among is null and p_filter ? 'failure' then  -- failed_job_dead
+        execute 'select array(select id from unnest($1) as d (dead) cross join lateral (
+                     select id from (select f.job_id as id from {schema}.failed_job f where f.failure = $5 and f.dead = d.dead) f
+                      where ' || v_next || ') f where ' || v_next || ')'
+           into p_among
+          using case when p_filter -> 'status' = '["dead"]' then array[true] else array[true, false] end,
+                p_after, p_upto, p_window, p_filter ->> 'failure';
+    end if;
+    if p_among is not null then
+        v_next := ' id = any ($5) ';
+    end if;
+    execute $read$
+        with seen as materialized (
+            select x.id, x.source, $read$ || v_fits || $read$ as fits
+              from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
+                            null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
+                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and $read$ || v_next || $read$)
+                    union all
+                    (select 2, status, true, finished_at, started_at, {history_columns} from {schema}.dead_letter
+                      where $1 -> 'status' ?| '{dead, cancelled}' and $read$ || v_next || $read$)
+                    union all
+                    (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
+                      where $1 -> 'status' ? 'done' and $read$ || v_next || $read$)) x),
+        read as (  -- up to this id, all tables are read
+            select coalesce($5[$4], $7 * min(t.last)) as edge
+              from (select max($7 * id) as last from seen where $5 is null group by source having count(*) = $4) t)
+        select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) $read$ || v_order || $read$ limit $8),
+               read.edge, (select count(*) from seen)
+          from read
+    $read$ into ids, edge, looked
+    using p_filter, p_after, p_upto, p_window, p_among,
+          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most;
+    if cardinality(ids) = p_most then
+        edge := ids[p_most];
+    end if;
+end
+$fn$;
