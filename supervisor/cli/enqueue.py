@@ -1,14 +1,16 @@
 """`supervisor enqueue`: adds one job from a shell."""
 
 import difflib
+import inspect
 import sys
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from datetime import datetime
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal, cast
 
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.model.options import KEYS, OPTIONS, Option, Where
 from supervisor.runtime.durations import seconds
 
 
@@ -29,6 +31,58 @@ def header(text: str) -> tuple[str, str]:
     return key, value
 
 
+#: For each SQL type of an option: its type in a shell, its placeholder in the help, and what reads its text.
+_IN_A_SHELL: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]]] = {
+    "text": (str, None, None),
+    "int": (int, None, None),
+    "interval": (str, "LENGTH", seconds),
+    "timestamptz": (str, "TIME", point),
+    "jsonb": (list[str], "KEY=VALUE", header),
+    "bigint[]": (list[int], "ID", None),
+    "text[]": (list[str], None, None),
+}
+#: The options of a job, by the names of their parameters. Assistants see these names (mcp_tools.py).
+_PARAMETERS: Final = {
+    "at" if name == "run_at" else one.keyword or name: one for name, one in OPTIONS.items() if Where.JOB in one.where
+}
+
+
+def _flag(option: Option) -> str:
+    return f"--{option.flag or option.name.replace('_', '-')}"
+
+
+def _parameter(name: str, option: Option) -> inspect.Parameter:
+    """The parameter of the command for an option of a job."""
+    kind, metavar, _ = _IN_A_SHELL[option.type.sql]
+    if option.type.words:
+        kind = Literal[option.type.words]
+    elif option.name in KEYS or option.type.sql == "text[]":
+        metavar = _flag(option).rpartition("-")[2].upper()
+    described = typer.Option(_flag(option), metavar=metavar, help=option.help)
+    annotation = cast(Any, Annotated)[kind | None, described]
+    default = "skip" if name == "on_conflict" else None
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+
+
+def _value(option: Option, given: Any) -> Any:
+    """The value for NewJob of what was *given* in the shell."""
+    read = _IN_A_SHELL[option.type.sql][2]
+    if read is header:
+        return dict(read_option(_flag(option), text, read) for text in given)
+    return given if read is None else read_option(_flag(option), given, read)
+
+
+def _with_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Show typer a parameter for each option of a job, in place of the `**given` of *command*."""
+    signature = inspect.signature(command)
+    kind, payload, *common, _ = signature.parameters.values()
+    own = [kind, payload, *(_parameter(name, option) for name, option in _PARAMETERS.items()), *common]
+    vars(command)["__signature__"] = signature.replace(parameters=own)
+    command.__annotations__ = {one.name: one.annotation for one in own}
+    return command
+
+
+@_with_options
 def enqueue(
     kind: Annotated[
         str, typer.Argument(help="The job's kind: the name of its handler, such as email.welcome.", show_default=False)
@@ -39,87 +93,11 @@ def enqueue(
             metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object; - reads them from stdin."
         ),
     ] = "{}",
-    queue: Annotated[str | None, typer.Option(help="The job's queue (default: the handler's).")] = None,
-    priority: Annotated[
-        int | None, typer.Option(help="-100 to 100; a smaller number runs sooner (default: the handler's).")
-    ] = None,
-    in_: Annotated[
-        str | None,
-        typer.Option("--in", metavar="LENGTH", help="Run the job after this time: 90 (seconds), 10s, 5m, 1h30m, 2d."),
-    ] = None,
-    at: Annotated[
-        str | None, typer.Option(metavar="TIME", help="Run the job at this time: 2030-01-31T09:00:00+01:00.")
-    ] = None,
-    unique_key: Annotated[str | None, typer.Option(metavar="KEY", help="At most one job holds this key.")] = None,
-    on_conflict: Annotated[
-        Literal["skip", "replace", "raise"], typer.Option(help="What to do if another job holds the key.")
-    ] = "skip",
-    unique_for: Annotated[
-        str | None,
-        typer.Option(metavar="LENGTH", help="Hold the key for this long after the enqueue, even if the job is done."),
-    ] = None,
-    unique_states: Annotated[
-        list[str] | None,
-        typer.Option("--unique-state", metavar="STATE", help="A state in which the job holds the key; repeatable."),
-    ] = None,
-    ordering_key: Annotated[
-        str | None, typer.Option(metavar="KEY", help="Jobs with the same key run one at a time, in order.")
-    ] = None,
-    on_dead: Annotated[
-        Literal["next", "hold"] | None,
-        typer.Option(help="If this job is dead, run the next job of its ordering key, or hold them back."),
-    ] = None,
-    concurrency_key: Annotated[
-        str | None, typer.Option(metavar="KEY", help="Jobs with the same key share a limit on how many run at once.")
-    ] = None,
-    concurrency_limit: Annotated[
-        int | None, typer.Option(help="How many jobs of the concurrency key may run at once.")
-    ] = None,
-    rate_key: Annotated[
-        str | None,
-        typer.Option(metavar="KEY", help="Jobs with the same key share a limit on how many start in a period."),
-    ] = None,
-    rate_limit: Annotated[int | None, typer.Option(help="How many jobs of the rate key may start in a period.")] = None,
-    rate_period: Annotated[str | None, typer.Option(metavar="LENGTH", help="The length of that period.")] = None,
-    rate_cost: Annotated[
-        int | None, typer.Option(help="How much of the rate limit this job uses up (default: 1).")
-    ] = None,
-    fair_key: Annotated[
-        str | None, typer.Option(metavar="KEY", help="Jobs with different keys take turns in their queue.")
-    ] = None,
-    fair_weight: Annotated[
-        int | None, typer.Option(help="How many turns the fair key gets while others get one (default: 1).")
-    ] = None,
-    after: Annotated[
-        list[int] | None, typer.Option(metavar="ID", help="A job that must be done before this one starts; repeatable.")
-    ] = None,
-    after_failed: Annotated[
-        Literal["hold", "cancel", "run"] | None,
-        typer.Option(help="What to do if a job of --after is dead or cancelled."),
-    ] = None,
-    max_attempts: Annotated[
-        int | None, typer.Option(help="The job is dead after this many failed attempts (default: the handler's).")
-    ] = None,
-    max_crashes: Annotated[
-        int | None,
-        typer.Option(
-            help="The job is dead after this many crashes; with 0, no crash is retried (default: the handler's)."
-        ),
-    ] = None,
-    timeout: Annotated[
-        str | None, typer.Option(metavar="LENGTH", help="How long one run may take (default: the handler's).")
-    ] = None,
-    start_within: Annotated[
-        str | None,
-        typer.Option(metavar="LENGTH", help="Cancel the job if it has not started this long after it is due."),
-    ] = None,
-    headers: Annotated[
-        list[str] | None,
-        typer.Option("--header", metavar="KEY=VALUE", help="A header to store beside the payload; repeatable."),
-    ] = None,
+    *,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
+    **given: Any,
 ) -> None:
     """Add one job."""
     from supervisor.cli import output
@@ -130,40 +108,15 @@ def enqueue(
     from supervisor.errors import InvalidJob
     from supervisor.model.new_job import NewJob
 
-    options: dict[str, Any] = {
-        "queue": queue,
-        "priority": priority,
-        "max_attempts": max_attempts,
-        "max_crashes": max_crashes,
-        "unique_key": unique_key,
-        "unique_states": unique_states or None,
-        "ordering_key": ordering_key,
-        "on_dead": on_dead,
-        "concurrency_key": concurrency_key,
-        "concurrency_limit": concurrency_limit,
-        "rate_key": rate_key,
-        "rate_limit": rate_limit,
-        "rate_cost": rate_cost,
-        "fair_key": fair_key,
-        "fair_weight": fair_weight,
-        "after": after or None,
-        "after_failed": after_failed,
+    on_conflict = given.pop("on_conflict")
+    options = {
+        one.keyword or one.name: _value(one, given[name])
+        for name, one in _PARAMETERS.items()
+        if given.get(name) not in (None, [])
     }
-    for name, field, text, read in (
-        ("--in", "in_", in_, seconds),
-        ("--at", "run_at", at, point),
-        ("--timeout", "timeout", timeout, seconds),
-        ("--start-within", "start_within", start_within, seconds),
-        ("--unique-for", "unique_for", unique_for, seconds),
-        ("--rate-period", "rate_period", rate_period, seconds),
-    ):
-        if text is not None:
-            options[field] = read_option(name, text, read)
-    if headers:
-        options["headers"] = dict(read_option("--header", text, header) for text in headers)
     payload = payload_text(payload)
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
-    job = NewJob(kind, payload, **{name: value for name, value in options.items() if value is not None})
+    job = NewJob(kind, payload, **options)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn, refusals(settings.schema_), conn.transaction():
         try:
@@ -172,7 +125,7 @@ def enqueue(
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
         own, running = declared(conn, settings.schema_, kind)
     if as_json:
-        where = queue or own.get("queue", job.queue)
+        where = options.get("queue") or own.get("queue", job.queue)
         output.print_json({"id": added.id, "created": added.created, "kind": kind, "queue": where})
     elif added.created:
         output.console().print(f"job {added.id} enqueued", style="green")

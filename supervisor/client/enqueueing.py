@@ -36,18 +36,8 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.handler import BoundHandler, Handler, install_enqueuer
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
-from supervisor.model.new_job import (
-    EnqueueOptions,
-    JobOptions,
-    NewJob,
-    OnConflict,
-    SimilarJobs,
-    all_sealed,
-    elements,
-    job_options,
-    sealed_payload,
-    variants,
-)
+from supervisor.model.new_job import NewJob, SimilarJobs, all_sealed, elements, job_options, sealed_payload, variants
+from supervisor.model.options import EnqueueOptions, JobOptions, OnConflict
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -92,9 +82,8 @@ def enqueue(
         kind: The handler's name, or the Handler.
         payload: The handler's arguments by name; any mapping that JSON can hold.
 
-    The options are those of EnqueueOptions: queue, priority, run_at or in_, max_attempts, max_crashes,
-    timeout, start_within, unique_key, unique_for, unique_states, on_conflict, headers, schema. Four more say what the
-    job waits for: ordering_key, concurrency_key, rate_key and after. Each of these has options of its own.
+    The options are those of JobOptions, such as queue, priority, run_at or in_, unique_key, ordering_key and after, and
+    those that EnqueueOptions adds: on_conflict and schema.
 
     Returns:
         The job's id, and whether the job was created. It is not created when another job holds the unique key.

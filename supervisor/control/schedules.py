@@ -26,9 +26,9 @@ functions/085_cron.sql).
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack, overload
 
 from supervisor import adapters
 from supervisor.db.queries import enqueue as enqueue_sql
@@ -38,9 +38,9 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.model.cron import Timetable, check_missed, check_zone, read_line
 from supervisor.model.handler import Handler
-from supervisor.model.job_options import OnDead, Seconds, State
 from supervisor.model.keys import filled_for_schedule
 from supervisor.model.new_job import NewJob, job_options
+from supervisor.model.options import ScheduledOptions
 from supervisor.model.payload import EMPTY, check_text
 from supervisor.runtime import encryption
 
@@ -125,31 +125,6 @@ class Added(NamedTuple):
 
     id: int
     created: bool
-
-
-class ScheduledOptions(TypedDict, total=False):
-    """The options of the jobs of a schedule. They mean the same as for an enqueue."""
-
-    queue: str | None
-    priority: int | None
-    max_attempts: int | None
-    max_crashes: int | None
-    timeout: Seconds | None
-    unique_key: str | None
-    headers: Mapping[str, Any] | None
-    unique_for: Seconds | None
-    unique_states: Iterable[State] | None
-    ordering_key: str | None
-    on_dead: OnDead | None
-    concurrency_key: str | None
-    concurrency_limit: int | None
-    rate_key: str | None
-    rate_limit: int | None
-    rate_period: Seconds | None
-    rate_cost: int | None
-    fair_key: str | None
-    fair_weight: int | None
-    start_within: Seconds | None
 
 
 @overload

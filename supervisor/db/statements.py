@@ -12,6 +12,7 @@ Only these placeholders are replaced:
     {schema_literal}, {channel}      the name of the schema, and of its notification channel, as strings
     {parked_at}, {rate_gate}, ...    named values (schema/constants.py)
     {job_record}, {g.job_record}...  columns of a job (schema/job_columns.py)
+    {more_record}, {x.more_names}... options of a job (schema/option_lists.py)
 
 Schema names that need quotes are refused. The name is quoted anyway.
 
@@ -26,7 +27,7 @@ from typing import Final
 
 from psycopg import sql
 
-from supervisor.db.schema import constants, job_columns
+from supervisor.db.schema import constants, job_columns, option_lists
 from supervisor.errors import InvalidJob, SettingsInvalid
 
 DEFAULT_SCHEMA: Final = "supervisor"
@@ -74,7 +75,7 @@ def render(text: str, schema: str) -> str:
 
     def filled(found: re.Match[str]) -> str:
         row, name = found.groups()
-        columns = job_columns.placeholder(name, row)
+        columns = option_lists.placeholder(name, row) or job_columns.placeholder(name, row)
         if columns is not None:
             return _PLACEHOLDER.sub(filled, columns)
         return found[0] if row or name not in names else _PLACEHOLDER.sub(filled, names[name])

@@ -41,9 +41,9 @@ from supervisor.django.interface import (
 from supervisor.django.interface import Task as AnyTask
 from supervisor.django.results import new_result, read, task_of
 from supervisor.errors import InvalidJob
-from supervisor.model.job_options import that_belong
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
+from supervisor.model.options import combined
 from supervisor.model.payload import encode
 
 _MOST: Final = 2**63
@@ -128,7 +128,7 @@ class Backend(BaseTaskBackend):
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at)
-        return {**that_belong(chosen, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
+        return {**combined(chosen, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
 
 
 @cache

@@ -27,7 +27,6 @@ from typing import (
     Literal,
     ParamSpec,
     Protocol,
-    TypedDict,
     TypeVar,
     Unpack,
     cast,
@@ -36,12 +35,13 @@ from typing import (
 
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
+from supervisor.model.options import OPTIONS, DeclaredOptions, Where
 
 if TYPE_CHECKING:
     from supervisor.model.backoff import Backoff, BackoffFunction
     from supervisor.model.cron import Cron
-    from supervisor.model.job_options import AfterFailed, Enqueued, OnDead, Seconds, State
-    from supervisor.model.new_job import OnConflict
+    from supervisor.model.job_options import Enqueued, Seconds
+    from supervisor.model.options import AfterFailed, OnConflict
     from supervisor.model.retry_on import RetryOn
 
     Plain = interface.Task
@@ -59,7 +59,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class UsingOptions(TypedDict, total=False):
+class UsingOptions(DeclaredOptions, total=False):
     """The options that `using` takes too. `help(supervisor.enqueue)` and docs/enqueue.md describe them."""
 
     max_attempts: int
@@ -67,22 +67,9 @@ class UsingOptions(TypedDict, total=False):
     timeout: Seconds
     headers: Mapping[str, Any]
     unique_key: str
-    unique_for: Seconds
-    unique_states: Iterable[State]
     on_conflict: OnConflict
-    ordering_key: str
-    on_dead: OnDead
-    concurrency_key: str
-    concurrency_limit: int
-    rate_key: str
-    rate_limit: int
-    rate_period: Seconds
-    rate_cost: int
-    fair_key: str
-    fair_weight: int
     after: Iterable[interface.TaskResult[..., Any] | Enqueued | int]
     after_failed: AfterFailed
-    start_within: Seconds
 
 
 class TaskOptions(UsingOptions, total=False):
@@ -104,7 +91,7 @@ class TaskOptions(UsingOptions, total=False):
 FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)
 """The options that a job is enqueued with."""
 KNOWN: Final = frozenset(TaskOptions.__annotations__)
-FOR_HANDLERS: Final = KNOWN - {"headers", "on_conflict", "after", "after_failed"}
+FOR_HANDLERS: Final = KNOWN - {name for name, option in OPTIONS.items() if Where.HANDLER not in option.where}
 """The options that a worker must know before it runs the task."""
 DEFAULTS: Final[Mapping[str, Any]] = {"max_attempts": 1, "result_for": 86_400}
 """As with Django's own backends, a task that raises an exception has failed, and its result can be read."""

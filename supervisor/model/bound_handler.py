@@ -23,17 +23,10 @@ from typing import (
 )
 
 from supervisor.errors import InvalidJob
-from supervisor.model.job_options import (
-    Enqueued,
-    that_belong,
-)
+from supervisor.model.job_options import Enqueued
 from supervisor.model.keys import filled, with_braces
-from supervisor.model.new_job import (
-    EnqueueOptions,
-    NewJob,
-    SimilarJobs,
-    job_options,
-)
+from supervisor.model.new_job import NewJob, SimilarJobs, job_options
+from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
 
 if TYPE_CHECKING:
@@ -141,13 +134,7 @@ class BoundHandler(Generic[P]):
         """Check the options, and keep what all jobs have in common."""
         owner = self._owner
         # The timeout is left out: the worker uses the one that the handler has when the job runs.
-        options: dict[str, Any] = {**owner.settled, "unique_key": owner.unique_key}
-        chosen = job_options(self._options)
-        if owner.more:
-            options.update(
-                that_belong(owner.more, chosen if owner.unique_key is None else {"unique_key": "", **chosen})
-            )
-        options.update(chosen)
+        options = combined({**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options))
         like = NewJob(owner.kind, EMPTY, **options)
         object.__setattr__(like, "as_given", True)
         self._unfilled = with_braces(options)

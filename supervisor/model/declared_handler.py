@@ -27,23 +27,10 @@ from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.hooks import StartHook
 from supervisor.model.job import Job
-from supervisor.model.job_options import (
-    check_each,
-    check_int,
-    check_more,
-    check_seconds,
-    that_belong,
-)
+from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import Arguments, arguments_of, filled, named_in, with_braces
 from supervisor.model.needs import Needs
-from supervisor.model.new_job import (
-    MAX_PRIORITY,
-    MAX_TIMEOUT_S,
-    MAX_TRIES,
-    MIN_PRIORITY,
-    USUAL,
-    EnqueueOptions,
-)
+from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_each, check_more, combined
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
@@ -145,11 +132,11 @@ class Handler(BoundHandler[P]):
             self.kind = check_name("kind", kind)
             self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
             # Plain values, not those of USUAL: a handler's options count as set for its jobs, even the default ones.
-            self.queue = str(check_name("queue", queue))
-            self.priority = int(check_int("priority", priority, MIN_PRIORITY, MAX_PRIORITY))
-            self.max_attempts = int(check_int("max_attempts", max_attempts, 1, MAX_TRIES))
-            self.max_crashes = int(check_int("max_crashes", max_crashes, 0, MAX_TRIES))
-            self.timeout = None if timeout is None else check_seconds("timeout", timeout, MAX_TIMEOUT_S)
+            self.queue = str(_checked("queue", queue))
+            self.priority = int(_checked("priority", priority))
+            self.max_attempts = int(_checked("max_attempts", max_attempts))
+            self.max_crashes = int(_checked("max_crashes", max_crashes))
+            self.timeout = None if timeout is None else _checked("timeout", timeout)
             self.own_kill_after = (
                 None if kill_after is None else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, zero=True)
             )
@@ -157,7 +144,8 @@ class Handler(BoundHandler[P]):
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.more = check_each(more)
             # A key must come with its limits. Limits without a key are allowed, because a job may bring the key.
-            own = that_belong(self.more, {"unique_key": unique_key})
+            own = combined(self.more, {"unique_key": unique_key})
+            del own["unique_key"]
             check_more(own, unique_key)
         except InvalidJob as error:
             raise InvalidHandler(str(kind), f"{error.field}: {error.reason}") from None
@@ -219,12 +207,7 @@ class Handler(BoundHandler[P]):
     @property
     def settled(self) -> dict[str, str | int]:
         """The handler's value for each name of USUAL."""
-        return {
-            "queue": self.queue,
-            "priority": self.priority,
-            "max_attempts": self.max_attempts,
-            "max_crashes": self.max_crashes,
-        }
+        return {name: getattr(self, name) for name in USUAL}
 
     @property
     def declared(self) -> dict[str, Any]:
@@ -265,6 +248,10 @@ class Handler(BoundHandler[P]):
 
     def __repr__(self) -> str:
         return f"<handler {self.kind!r} {self.place}>"
+
+
+def _checked(name: str, value: object) -> Any:
+    return OPTIONS[name].type.check(name, value)
 
 
 def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: object, *, each: bool) -> Returns | None:

@@ -31,6 +31,7 @@ from typing import (
     ParamSpec,
     Protocol,
     TypeVar,
+    Unpack,
     cast,
     overload,
 )
@@ -42,16 +43,13 @@ from supervisor.model.bound_handler import BoundHandler, install_enqueuer
 from supervisor.model.cron import Cron
 from supervisor.model.declared_handler import Handler
 from supervisor.model.job import Job, JobTransaction, RunServices
-from supervisor.model.job_options import (
-    OnDead,
-    Seconds,
-    State,
-)
-from supervisor.model.new_job import (
+from supervisor.model.options import (
+    DECLARED,
     DEFAULT_MAX_ATTEMPTS,
     DEFAULT_MAX_CRASHES,
     DEFAULT_PRIORITY,
     DEFAULT_QUEUE,
+    DeclaredOptions,
 )
 from supervisor.model.retry_on import RetryOn
 from supervisor.model.return_values import DEFAULT_MAX_BYTES
@@ -92,19 +90,6 @@ def handler(
     backoff: Backoff | BackoffFunction | None = None,
     aliases: Iterable[str] = (),
     unique_key: str | None = None,
-    unique_for: Seconds | None = None,
-    unique_states: Iterable[State] | None = None,
-    ordering_key: str | None = None,
-    on_dead: OnDead | None = None,
-    concurrency_key: str | None = None,
-    concurrency_limit: int | None = None,
-    rate_key: str | None = None,
-    rate_limit: int | None = None,
-    rate_period: Seconds | None = None,
-    start_within: Seconds | None = None,
-    rate_cost: int | None = None,
-    fair_key: str | None = None,
-    fair_weight: int | None = None,
     cron: str | Cron | Sequence[Cron] | None = None,
     tz: str | None = None,
     missed: Literal["skip", "once"] | int | None = None,
@@ -115,6 +100,7 @@ def handler(
     batch: int | None = None,
     needs: str | Iterable[str] | None = None,
     rehearse: bool = False,
+    **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
 
@@ -137,9 +123,6 @@ def handler(
         aliases: Former kinds. Jobs that are stored under them run here too.
         unique_key: At most one job with this key is queued or running. Like all keys, it may name arguments in
             braces, as in "sync:{account}".
-        unique_for, unique_states, ordering_key, on_dead, concurrency_key, concurrency_limit, rate_key, rate_limit,
-            rate_period, rate_cost, start_within, fair_key, fair_weight: As for an enqueue (EnqueueOptions), but for all
-            its jobs. A limit without its key applies to jobs that get the key by `.at(concurrency_key=...)`.
         cron: When jobs are added automatically: an expression of five fields, or six with a second before them; a Cron;
             or several of these with names. Each tick adds one job, however many supervisors run.
         tz: The time zone of that expression. The default is UTC.
@@ -158,28 +141,17 @@ def handler(
             wait and lose no attempts (docs/outages.md). A name may have arguments, as in "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
             `job.rehearsal`, and must do no harm.
+        more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
+            key applies to jobs that get the key by `.at(concurrency_key=...)`.
 
     Raises:
         InvalidHandler: the function or an option cannot be used, or another function has the kind.
     """
+    if unknown := [name for name in more if name not in DECLARED]:
+        raise TypeError(f"handler() got an unexpected keyword argument {unknown[0]!r}")
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @handler("some.kind")')
     entries = _cron(kind, cron, {"tz": tz, "missed": missed, "payload": payload})
-    more = {
-        "unique_for": unique_for,
-        "unique_states": unique_states,
-        "ordering_key": ordering_key,
-        "on_dead": on_dead,
-        "concurrency_key": concurrency_key,
-        "concurrency_limit": concurrency_limit,
-        "rate_key": rate_key,
-        "rate_limit": rate_limit,
-        "rate_period": rate_period,
-        "start_within": start_within,
-        "rate_cost": rate_cost,
-        "fair_key": fair_key,
-        "fair_weight": fair_weight,
-    }
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
         if not (inspect.isfunction(fn) or inspect.ismethod(fn)):
@@ -211,6 +183,16 @@ def handler(
         return made
 
     return cast(HandlerDecorator, declare)
+
+
+def _spelled_out(signature: inspect.Signature) -> inspect.Signature:
+    """Return *signature* with a parameter for each name of DECLARED in place of `**more`, for `help` and for shells."""
+    *named, more = signature.parameters.values()
+    each = [inspect.Parameter(name, more.KEYWORD_ONLY, default=None) for name in DECLARED]
+    return signature.replace(parameters=[*named, *each])
+
+
+vars(handler)["__signature__"] = _spelled_out(inspect.signature(handler))
 
 
 def _cron(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ...]:

@@ -26,9 +26,8 @@ from typing import Any, Final, TypeAlias
 from pydantic_core import to_jsonable_python
 
 from supervisor.errors import InvalidJob
+from supervisor.model.options import KEYS
 from supervisor.model.payload import MAX_KEY_BYTES, encode
-
-KEYS: Final = ("unique_key", "ordering_key", "concurrency_key", "rate_key", "fair_key")
 
 Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
 """What is known of a handler's arguments, by name, as JSON. `default`: the value if the payload has none. `position`:

@@ -8,7 +8,7 @@
 Always true: a NewJob that exists can be stored. Its names, numbers, times and JSON were checked when it was made, so no
 statement fails because of them. The checks never touch the database.
 
-Elsewhere: what JSON and names may be (payload.py); keys, limits and parents (job_options.py); sending it
+Elsewhere: what JSON and names may be (payload.py); the options (options.py); sending it
 (client/enqueueing.py).
 """
 
@@ -19,139 +19,36 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, Final, Literal, TypeAlias, TypedDict, overload
+from operator import attrgetter
+from typing import Any, Final, overload
 
 from supervisor.errors import InvalidJob
-from supervisor.model.job_options import (
-    MAX_DELAY_S,
+from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
+from supervisor.model.keys import Arguments, filled, with_braces
+from supervisor.model.options import (
+    KEYS,
+    MAX_PRIORITY,
+    MAX_TIMEOUT_S,
+    MIN_PRIORITY,
     MORE,
-    AfterFailed,
-    Enqueued,
-    OnDead,
-    Seconds,
-    State,
-    check_int,
+    USUAL,
+    JobFields,
+    UsualNumber,
+    UsualText,
     check_more,
-    check_seconds,
 )
-from supervisor.model.keys import KEYS, Arguments, filled, with_braces
+from supervisor.model.options import MAX_TRIES as MAX_TRIES
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
 from supervisor.model.payload_bulk import Columns
 from supervisor.runtime import encryption
 
-OnConflict: TypeAlias = Literal["skip", "replace", "raise"]
-
-
-class UsualText(str):
-    """A default text, which was not set for the job. The handler of the job's kind may have declared another one."""
-
-    __slots__ = ()
-
-
-class UsualNumber(int):
-    """A default number, in the same way."""
-
-    __slots__ = ()
-
-
 _UNCHOSEN: Final = (UsualText, UsualNumber)
 
-DEFAULT_QUEUE: Final = UsualText("default")
-DEFAULT_PRIORITY: Final = UsualNumber(0)
-DEFAULT_MAX_ATTEMPTS: Final = UsualNumber(20)
-DEFAULT_MAX_CRASHES: Final = UsualNumber(3)
-#: The defaults of options that a handler may declare for all its jobs. What a job sets itself comes first.
-USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
-    "queue": DEFAULT_QUEUE,
-    "priority": DEFAULT_PRIORITY,
-    "max_attempts": DEFAULT_MAX_ATTEMPTS,
-    "max_crashes": DEFAULT_MAX_CRASHES,
-}
-
-#: Limits of the options, in their own units.
-MIN_PRIORITY: Final = -100
-MAX_PRIORITY: Final = 100
-MAX_TRIES: Final = 2**31 - 1  # the range of their columns
-MAX_TIMEOUT_S: Final = 366 * 86_400.0
 _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show it, and the table has the same bound
 
 
-class JobOptions(TypedDict, total=False):
-    """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
-
-    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}".
-
-    Attributes:
-        queue, unique_key: Texts.
-        priority: -100..100; smaller runs sooner.
-        run_at: An aware datetime. A past time means now.
-        in_: Seconds or a timedelta from now, instead of run_at.
-        max_attempts: 1 or more.
-        max_crashes: 0 or more. With 0 the job never starts again after a crash that it may have caused.
-        timeout: Seconds or a timedelta.
-        headers: A mapping that is stored beside the payload.
-        unique_states: The states in which a job holds its unique_key: of queued, running, done, dead and cancelled. The
-            default is the first two, and with unique_for the first three.
-        unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
-        start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
-            cancelled as expired.
-
-    Jobs with the following options wait for their turn, and do not delay other jobs (docs/order.md).
-
-        ordering_key: Jobs with the same key run one at a time, in the order in which they were enqueued.
-        on_dead: What follows a dead job of that key: "next" runs the next one, "hold" holds those behind it.
-        concurrency_key, concurrency_limit: At most so many jobs with the same key run at a time.
-        rate_key, rate_limit, rate_period: At most so many jobs with the same key start in a period (seconds or a
-            timedelta), evenly spread, and at most one per 20 ms.
-        rate_cost: How much of the rate_limit the job uses up, if that counts tokens, bytes or credits and not jobs.
-            `job.spent` corrects it after the run.
-        fair_key, fair_weight: Jobs with different keys take turns in their queue, however many jobs each key has. A key
-            with the weight 3 gets three turns while others get one.
-        after: Up to 1,000 jobs that must be done first: answers of enqueues, or ids.
-        after_failed: What happens if one of them is dead or cancelled: "hold" (wait for its retry), "cancel" or "run".
-    """
-
-    queue: str | None
-    priority: int | None
-    run_at: datetime | None
-    in_: Seconds | None
-    max_attempts: int | None
-    max_crashes: int | None
-    timeout: Seconds | None
-    unique_key: str | None
-    headers: Mapping[str, Any] | None
-    unique_for: Seconds | None
-    unique_states: Iterable[State] | None
-    ordering_key: str | None
-    on_dead: OnDead | None
-    concurrency_key: str | None
-    concurrency_limit: int | None
-    rate_key: str | None
-    rate_limit: int | None
-    rate_period: Seconds | None
-    after: Iterable[Enqueued | int] | None
-    after_failed: AfterFailed | None
-    start_within: Seconds | None
-    rate_cost: int | None
-    fair_key: str | None
-    fair_weight: int | None
-
-
-class EnqueueOptions(JobOptions, total=False):
-    """JobOptions, and how the job is sent.
-
-    Attributes:
-        on_conflict: What happens if another job holds the unique key. "skip" keeps that job. "replace" gives a queued
-            one the new content, but keeps a running or ended one. "raise" raises UniqueConflict.
-        schema: The schema of the queue. The default is SUPERVISOR_SCHEMA or "supervisor".
-    """
-
-    on_conflict: OnConflict | None
-    schema: str | None
-
-
 @dataclass(frozen=True, slots=True)
-class NewJob:
+class NewJob(JobFields):
     """One job to be stored. It is checked when it is made.
 
     Args:
@@ -164,33 +61,6 @@ class NewJob:
     Raises:
         InvalidJob: with the field that cannot be stored.
     """
-
-    kind: str
-    payload: Mapping[str, Any] | str | None = field(default=None, repr=False)
-    queue: str = field(default=DEFAULT_QUEUE, kw_only=True)
-    priority: int = field(default=DEFAULT_PRIORITY, kw_only=True)
-    run_at: datetime | None = field(default=None, kw_only=True)
-    in_: Seconds | None = field(default=None, kw_only=True)
-    max_attempts: int = field(default=DEFAULT_MAX_ATTEMPTS, kw_only=True)
-    max_crashes: int = field(default=DEFAULT_MAX_CRASHES, kw_only=True)
-    timeout: Seconds | None = field(default=None, kw_only=True)
-    unique_key: str | None = field(default=None, kw_only=True)
-    headers: Mapping[str, Any] | None = field(default=None, kw_only=True, repr=False)
-    unique_for: Seconds | None = field(default=None, kw_only=True)
-    unique_states: Iterable[State] | None = field(default=None, kw_only=True)
-    ordering_key: str | None = field(default=None, kw_only=True)
-    on_dead: OnDead | None = field(default=None, kw_only=True)
-    concurrency_key: str | None = field(default=None, kw_only=True)
-    concurrency_limit: int | None = field(default=None, kw_only=True)
-    rate_key: str | None = field(default=None, kw_only=True)
-    rate_limit: int | None = field(default=None, kw_only=True)
-    rate_period: Seconds | None = field(default=None, kw_only=True)
-    after: Iterable[Enqueued | int] | None = field(default=None, kw_only=True)
-    after_failed: AfterFailed | None = field(default=None, kw_only=True)
-    start_within: Seconds | None = field(default=None, kw_only=True)
-    rate_cost: int | None = field(default=None, kw_only=True)
-    fair_key: str | None = field(default=None, kw_only=True)
-    fair_weight: int | None = field(default=None, kw_only=True)
 
     #: The stored forms. They are made once, so that later changes to the caller's mapping have no effect.
     payload_json: JsonText = field(init=False, repr=False, compare=False)
@@ -221,11 +91,7 @@ class NewJob:
         derive(
             self, "timeout_s", None if self.timeout is None else check_seconds("timeout", self.timeout, MAX_TIMEOUT_S)
         )
-        more = (
-            self.unique_for, self.unique_states, self.ordering_key, self.on_dead, self.concurrency_key,
-            self.concurrency_limit, self.rate_key, self.rate_limit, self.rate_period, self.after, self.after_failed,
-            self.start_within, self.rate_cost, self.fair_key, self.fair_weight,
-        )  # fmt: skip
+        more = _more_of(self)
         chosen = more != _NO_MORE  # most jobs have none of them and need no check
         derive(self, "more", check_more(dict(zip(MORE, more, strict=True)), self.unique_key) if chosen else {})
 
@@ -389,6 +255,7 @@ def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     return [f"{head}{payload}}}" for payload in jobs.texts()]
 
 
+_more_of: Final = attrgetter(*MORE)
 _NO_MORE: Final = (None,) * len(MORE)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from supervisor import handler
 from supervisor.db.schema.roles import TABLES
-from supervisor.model.new_job import EnqueueOptions
+from supervisor.model.options import EnqueueOptions
 from tests.mixer import leftovers
 from tests.mixer.checker import Checker
 from tests.mixer.commands import COMMANDS

@@ -26,7 +26,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from supervisor.adapters.operation import Block
 from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
-from supervisor.model.new_job import USUAL, NewJob, SimilarJobs, variants
+from supervisor.model.new_job import NewJob, SimilarJobs, variants
+from supervisor.model.options import OPTIONS, USUAL
 from supervisor.model.payload import EMPTY, JsonText
 from supervisor.runtime import encryption
 
@@ -46,32 +47,7 @@ _ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{op
 #: The options of a job, as arguments of the function `enqueue`.
 _SECONDS: Final = "make_interval(secs => %s::float8)"
 _OPTIONS: Final = {
-    "queue": "%s::text",
-    "priority": "%s::int",
-    "run_at": "%s::timestamptz",
-    "delay": _SECONDS,
-    "max_attempts": "%s::int",
-    "max_crashes": "%s::int",
-    "timeout": _SECONDS,
-    "unique_key": "%s::text",
-    "on_conflict": "%s::text",
-    "headers": "%s::jsonb",
-    "ordering_key": "%s::text",
-    "on_dead": "%s::text",
-    "concurrency_key": "%s::text",
-    "concurrency_limit": "%s::int",
-    "rate_key": "%s::text",
-    "rate_limit": "%s::int",
-    "rate_period": _SECONDS,
-    "after": "%s::bigint[]",
-    "after_failed": "%s::text",
-    "unique_for": _SECONDS,
-    "unique_states": "%s::text[]",
-    "start_within": _SECONDS,
-    "rate_cost": "%s::int",
-    "fair_key": "%s::text",
-    "fair_weight": "%s::int",
-    "as_given": "%s::boolean",
+    name: _SECONDS if one.type.sql == "interval" else f"%s::{one.type.sql}" for name, one in OPTIONS.items()
 }
 
 LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
@@ -318,6 +294,8 @@ def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tupl
     chosen = like.chosen(on_conflict)
     if like.headers_json != EMPTY:
         chosen["headers"] = like.headers_json
+    if not chosen:
+        return _one((), ()), (like.kind, payload)
     usual = tuple(name for name in chosen if name == "as_given" or (name in USUAL and chosen[name] == USUAL[name]))
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in chosen.items() if name not in usual
@@ -359,7 +337,7 @@ def id_array(answers: Sequence[EnqueueAnswer]) -> str:
 
 
 def _literal(values: Sequence[int | str]) -> str:
-    return "{" + ",".join(map(str, values)) + "}"
+    return array(map(str, values))
 
 
 def answer(rows: Sequence[Row]) -> EnqueueAnswer:

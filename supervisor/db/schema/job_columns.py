@@ -13,8 +13,8 @@ The SQL has the lists as placeholders. `{g.job_record}` is the same list with `g
     {added_columns}    the columns of ADDED, each with a comma before it; they are the last columns of the view
     {new_columns}      the columns that a producer sets; new_job() in functions/030_enqueue.sql reads them from JSON
 
-Elsewhere: the functions that move rows (functions/050_work.sql, 055_results.sql, 060_settle.sql, 080_operate.sql); the
-view (functions/015_jobs.sql).
+Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql, 055_results.sql,
+060_settle.sql, 080_operate.sql); the view (functions/015_jobs.sql).
 """
 
 from typing import Final

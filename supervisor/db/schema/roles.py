@@ -216,7 +216,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "next_turn": _WORKER,
     "take_turns": _WORKER,
     "turn_places": _WORKER,
-    "give_turn": (),
+    "add_job": (),
     "lacks_alone": _WORKER,
     "hold_jobs": _WORKER,
     "wait_for_need": _WORKER,

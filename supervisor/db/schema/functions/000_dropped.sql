@@ -3,7 +3,7 @@
 -- List a function here only while a database of a published release can have it. tests/upgrade/test_stored.py checks
 -- that an upgraded database has the same functions as a new one.
 --
--- Elsewhere: documented functions that have gained parameters (999_replaced.sql).
+-- Elsewhere: functions that have gained parameters (999_replaced.sql).
 
 -- The published release does not call these.
 drop function if exists
@@ -14,10 +14,12 @@ drop function if exists
 -- Only other functions call these, and they now call a form with other parameters.
 drop function if exists
     {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
+    {schema}.add_keyed(bigint, text, jsonb, text, integer, timestamptz, timestamptz, integer, integer, interval, text, text, jsonb,
+                       interval, text[], boolean, {schema}.gated, bigint[], text),
     {schema}.cancel_waiting(timestamptz, integer),
     {schema}.fair_name(text, jsonb),
+    {schema}.give_turn(bigint, text, integer),
     {schema}.named_step(bigint, text, text),
-    {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
     {schema}.rate_step(integer, interval),
     {schema}.schedule_job({schema}.schedule),
     {schema}.wake(text, smallint[], timestamptz);

@@ -68,10 +68,7 @@ declare
     v_key text;
 begin
     for v_key in select jsonb_object_keys(p_job) loop
-        perform from jsonb_to_record(jsonb_build_object(v_key, p_job -> v_key)) as x (
-            priority integer, run_at timestamptz, delay float8, max_attempts integer, max_crashes integer, timeout float8,
-            concurrency_limit integer, rate_limit integer, rate_period float8, after bigint[], unique_for float8,
-            unique_states text[], start_within float8, rate_cost integer, fair_weight integer);
+        perform from jsonb_to_record(jsonb_build_object(v_key, p_job -> v_key)) as x ({plain_record}, {more_record});
     end loop;
     return null;
 exception when data_exception then
@@ -88,11 +85,7 @@ declare
     v_names text := (
         select string_agg(distinct quote_literal(k), ', ')
           from jsonb_array_elements(p_jobs) as e (job)
-         cross join lateral jsonb_object_keys(e.job - array[
-               'kind', 'payload', 'queue', 'priority', 'run_at', 'delay', 'max_attempts', 'max_crashes', 'timeout', 'headers',
-               'on_conflict', 'as_given', 'unique_key', 'ordering_key', 'on_dead', 'concurrency_key', 'concurrency_limit', 'rate_key',
-               'rate_limit', 'rate_period', 'after', 'after_failed', 'unique_for', 'unique_states', 'start_within', 'rate_cost',
-               'fair_key', 'fair_weight']) as k);
+         cross join lateral jsonb_object_keys(e.job - array['kind', 'payload', {all_texts}]) as k);
 begin
     if v_names is not null then
         raise warning 'these are no options of a job, and are ignored: %', left(v_names, 500);

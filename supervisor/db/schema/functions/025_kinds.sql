@@ -47,28 +47,6 @@ begin
 end
 $fn$;
 
--- as_declared: add the options that the handler declares to one element of a bulk, unless the element sets them itself.
--- Internal.
---
--- Options that belong to a key apply only if the job or the handler sets that key.
-create or replace function {schema}.as_declared(p_job jsonb, p_options jsonb) returns jsonb
-language plpgsql immutable as $fn$
-declare
-    v_given jsonb := p_job - array(select x.key from jsonb_each(p_job) x where x.value = 'null' and p_options ? x.key);
-    v_all   jsonb := p_options || v_given;
-begin
-    return v_all - array(
-        select x.key from jsonb_object_keys(p_options) as x (key)
-         where not v_given ? x.key
-           and v_all ->> case when x.key in ('unique_for', 'unique_states') then 'unique_key'
-                              when x.key = 'on_dead' then 'ordering_key'
-                              when x.key = 'concurrency_limit' then 'concurrency_key'
-                              when x.key in ('rate_limit', 'rate_period', 'rate_cost') then 'rate_key'
-                              when x.key = 'fair_weight' then 'fair_key'
-                              else x.key end is null);
-end
-$fn$;
-
 -- filled_key: a key with the job's arguments in place of the names in braces. Internal.
 --
 -- Params   p_option: how errors name the key. p_arguments: those that the handler's keys name, in the form of Arguments
@@ -138,7 +116,7 @@ declare
     v_job    jsonb := case when p_options is null then p_job else {schema}.as_declared(p_job, p_options - 'arguments') end;
     v_option text;
 begin
-    foreach v_option in array array['unique_key', 'ordering_key', 'concurrency_key', 'rate_key', 'fair_key'] loop
+    foreach v_option in array array[{keys_texts}] loop
         if v_job ->> v_option like '%{%' then
             v_job := v_job || jsonb_build_object(v_option, {schema}.filled_key(
                 p_place || v_option, v_job ->> v_option, coalesce(p_job -> 'payload', '{}'), p_options -> 'arguments',

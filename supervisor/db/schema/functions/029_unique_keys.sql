@@ -46,22 +46,17 @@ $fn$;
 --
 -- The function works in rounds. It reads unique_hold, which saves most inserts that would fail. It tries the index,
 -- reads unique_hold again, and then the job that holds the key. If that job ends in between, the next round begins.
--- Params   p_id: an id for the new job; null: the next one. p_run_at: when it is due. p_keep, p_states: unique_for,
---          unique_states. p_gated: whether it has gates. Then p_gate has its keys (without id and gate), and p_after
---          and p_failed its parents.
+-- Params   p_id, p: as for add_job. p_gated: whether the job has gates. Then p_gate has its keys, without id and gate.
 -- Returns  one row: the id of the new job or of the job that holds the key, whether a job was created, whether one was
 --          replaced.
-create or replace function {schema}.add_keyed(
-    p_id bigint, p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_now timestamptz,
-    p_max_attempts integer, p_max_crashes integer, p_timeout interval, p_unique_key text, p_on_conflict text, p_headers jsonb,
-    p_keep interval, p_states text[], p_gated boolean, p_gate {schema}.gated, p_after bigint[], p_failed text
-) returns table (id bigint, created boolean, replaced boolean)
+create or replace function {schema}.add_keyed(p_id bigint, p record, p_gated boolean, p_gate {schema}.gated)
+returns table (id bigint, created boolean, replaced boolean)
 language plpgsql as $fn$
 #variable_conflict use_column
 declare
-    v_row_holds boolean := p_states is null or p_states @> array['queued', 'running'];
-    v_held      boolean := p_keep is not null or not v_row_holds;
-    v_run_at    timestamptz := case when p_gated then {schema}.parked_at() else p_run_at end;
+    v_row_holds boolean := p.unique_states is null or p.unique_states @> array['queued', 'running'];
+    v_held      boolean := p.unique_for is not null or not v_row_holds;
+    v_run_at    timestamptz := case when p_gated then {schema}.parked_at() else p.run_at end;
     v_id        bigint := p_id;
     v_other     bigint;
     v_state     text;
@@ -73,36 +68,34 @@ begin
     replaced := false;
     for attempt in 1 .. 100 loop
         v_other := null;
-        if exists (select from {schema}.unique_hold h where h.unique_key = p_unique_key) then
-            select h.id, h.state into v_other, v_state from {schema}.key_holder(p_unique_key) h;
+        if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
+            select h.id, h.state into v_other, v_state from {schema}.key_holder(p.unique_key) h;
         end if;
         if v_other is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
-            insert into {schema}.job (id, kind, payload, queue, priority, run_at, created_at, max_attempts, max_crashes, timeout,
-                                      unique_key, headers, gated)
-            values (v_id, p_kind, p_payload, p_queue, p_priority, v_run_at, p_now, p_max_attempts, p_max_crashes, p_timeout,
-                    p_unique_key, p_headers, nullif(p_gated, false))
+            insert into {schema}.job (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+            values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.kept_names})
             on conflict (unique_key) where unique_key is not null do nothing;
             if found then
                 if not v_held and current_setting('transaction_isolation') <> 'read committed' then
                     -- An old snapshot may not show an existing row of unique_hold. Then this insert raises a
                     -- serialization error, as it should.
-                    insert into {schema}.unique_hold (unique_key, job_id, until, states) values (p_unique_key, v_id, p_now, '{}')
+                    insert into {schema}.unique_hold (unique_key, job_id, until, states) values (p.unique_key, v_id, p.created_at, '{}')
                     on conflict (unique_key) do nothing;
-                    delete from {schema}.unique_hold h where h.unique_key = p_unique_key and h.job_id = v_id;
+                    delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_id;
                 end if;
-                if exists (select from {schema}.unique_hold h where h.unique_key = p_unique_key) then
-                    select h.id, h.state into v_other, v_state from {schema}.key_holder(p_unique_key) h;
+                if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
+                    select h.id, h.state into v_other, v_state from {schema}.key_holder(p.unique_key) h;
                 end if;
                 if v_other is null then
                     if v_held then
-                        perform {schema}.hold_key(p_unique_key, v_id, p_now, p_keep, p_states);
+                        perform {schema}.hold_key(p.unique_key, v_id, p.created_at, p.unique_for, p.unique_states);
                     end if;
                     if not v_row_holds then
                         update {schema}.job j set unique_key = null where j.id = v_id;
                     end if;
                     if p_gated then
-                        perform {schema}.add_gated(v_id, p_gate, p_after, p_failed);
+                        perform {schema}.add_gated(v_id, p_gate, p.after, p.after_failed);
                     end if;
                     id := v_id;
                     created := true;
@@ -115,10 +108,10 @@ begin
 
         if v_other is null then
             select j.id, case when j.lease is null then 'queued' else 'running' end into v_other, v_state
-              from {schema}.job j where j.unique_key = p_unique_key;
+              from {schema}.job j where j.unique_key = p.unique_key;
             continue when not found;
         end if;
-        if p_on_conflict = 'replace' and v_state = 'queued' then
+        if p.on_conflict = 'replace' and v_state = 'queued' then
             -- If a claim commits after a statement has read the job, that statement locks the running job, even with
             -- SKIP LOCKED. The end of the run would then wait for this transaction, or deadlock with it. So the lock is
             -- taken in a block, and an error undoes it. The block costs a subtransaction. It is left out for a job that
@@ -141,9 +134,9 @@ begin
             end if;
             -- If another producer had locked the job, it may have replaced it too. Then the row has another key now, or
             -- none.
-            continue when v_key is distinct from p_unique_key
-                      and not exists (select from {schema}.key_holder(p_unique_key) h where h.id = v_other);
-            v_problem := case when cardinality(p_after) > 0 then {schema}.circle_problem(v_other, p_after) end;
+            continue when v_key is distinct from p.unique_key
+                      and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_other);
+            v_problem := case when cardinality(p.after) > 0 then {schema}.circle_problem(v_other, p.after) end;
             if v_problem is not null then
                 raise exception '%', v_problem using errcode = '22023';
             end if;
@@ -153,7 +146,7 @@ begin
                 begin
                     -- Others take the key in the index first and this row second. To wait for them would deadlock.
                     perform set_config('lock_timeout', '50ms', true);
-                    update {schema}.job j set unique_key = p_unique_key where j.id = v_other;
+                    update {schema}.job j set unique_key = p.unique_key where j.id = v_other;
                     perform set_config('lock_timeout', c_callers, true);
                 exception when unique_violation or lock_not_available then
                     -- Another job took the key while this one ran, or another transaction is trying to take it. So this
@@ -171,26 +164,27 @@ begin
             -- The row becomes another job with the same id. So attempts and crashes of the old job do not count. The keys
             -- of steps contain created_at, and a run may have used one even if it has stored no step.
             update {schema}.job j
-               set kind = p_kind, payload = p_payload, queue = p_queue, priority = p_priority, run_at = v_run_at,
-                   max_attempts = p_max_attempts, max_crashes = p_max_crashes, timeout = p_timeout, headers = p_headers,
+               set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
+                   max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null,
-                   fair_key = null, fair_weight = null, gated = nullif(p_gated, false), created_at = case when j.claims > 0 then p_now else j.created_at end,
-                   unique_key = case when v_row_holds then p_unique_key end
+                   ({kept_names}) = row({p.kept_names}), gated = nullif(p_gated, false),
+                   created_at = case when j.claims > 0 then p.created_at else j.created_at end,
+                   unique_key = case when v_row_holds then p.unique_key end
              where j.id = v_other;
             if v_held then
-                perform {schema}.hold_key(p_unique_key, v_other, p_now, p_keep, p_states);
+                perform {schema}.hold_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
             else
-                delete from {schema}.unique_hold h where h.unique_key = p_unique_key and h.job_id = v_other;
+                delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
             end if;
             if p_gated then
-                perform {schema}.add_gated(v_other, p_gate, p_after, p_failed);
+                perform {schema}.add_gated(v_other, p_gate, p.after, p.after_failed);
             end if;
             id := v_other;
             replaced := true;
             return next;
             return;
         end if;
-        if p_on_conflict = 'raise' then
+        if p.on_conflict = 'raise' then
             raise exception 'a job with this unique_key is %', case when v_state in ('queued', 'running') then 'queued or running'
                                                                     else v_state || ', and it is taken for some time' end
                 using errcode = '23505', detail = format('job %s holds it', v_other),

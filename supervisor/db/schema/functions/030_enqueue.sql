@@ -1,5 +1,6 @@
 -- enqueue: add one job in the caller's transaction. Programs in every language can call it.
 --
+-- Options  model/options.py has their types and their order. docs/enqueue.md describes them all.
 -- Params   kind; payload: a JSON object. run_at: a point in time, or delay: the time from now. Without either, or with
 --          a time in the past, the job is due now. priority: -100 to 100, a lower number runs sooner.
 --          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
@@ -27,49 +28,17 @@
 --          job is created here. No other key is locked. A replacement that has parents waits for others like it.
 -- Rights   It runs with the rights of its owner, in the caller's transaction. A producer needs only EXECUTE, and no
 --          right to any table.
-create or replace function {schema}.enqueue(
-    kind              text,
-    payload           jsonb       default '{}',
-    queue             text        default null,
-    priority          integer     default null,
-    run_at            timestamptz default null,
-    delay             interval    default null,
-    max_attempts      integer     default null,
-    max_crashes       integer     default null,
-    timeout           interval    default null,
-    unique_key        text        default null,
-    on_conflict       text        default 'skip',
-    headers           jsonb       default '{}',
-    ordering_key      text        default null,
-    on_dead           text        default null,
-    concurrency_key   text        default null,
-    concurrency_limit integer     default null,
-    rate_key          text        default null,
-    rate_limit        integer     default null,
-    rate_period       interval    default null,
-    after             bigint[]    default null,
-    after_failed      text        default 'hold',
-    unique_for        interval    default null,
-    unique_states     text[]      default null,
-    start_within      interval    default null,
-    rate_cost         integer     default null,
-    fair_key          text        default null,
-    fair_weight       integer     default null,
-    as_given          boolean     default false
-) returns table (id bigint, created boolean)
+create or replace function {schema}.enqueue(kind text, payload jsonb default '{}', {all_signature})
+returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
     v_now      timestamptz;
     v_run_at   timestamptz;
-    v_place    timestamptz;  -- the job's place in its lane, by its fair_key
     v_declared jsonb;
     v_problem  text;
-    v_more     boolean;
-    v_gated    boolean := false;
-    v_gate     {schema}.gated;
-    v_replaced boolean;
-    d          record;
+    v_job      record;
+    v_added    record;
 begin
     -- What is not given comes from the handler's declared values, and then from the defaults.
     if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
@@ -80,41 +49,18 @@ begin
                h.options - '{queue,priority,max_attempts,max_crashes}'::text[]
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
           from (select) as one left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
-        if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat(
-               enqueue.unique_key, enqueue.ordering_key, enqueue.concurrency_key, enqueue.rate_key, enqueue.fair_key), '{') > 0 then
-            select x.* into d
+        if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat({enqueue.keys_names}), '{') > 0 then
+            select {x.declared_completed} into {enqueue.declared_names}
               from jsonb_to_record({schema}.completed(
-                       jsonb_strip_nulls(jsonb_build_object(
-                           'unique_key', enqueue.unique_key, 'ordering_key', enqueue.ordering_key,
-                           'concurrency_key', enqueue.concurrency_key, 'rate_key', enqueue.rate_key,
-                           'fair_key', enqueue.fair_key)) || jsonb_build_object('payload', enqueue.payload), v_declared, '')) as x (
-                   unique_key text, unique_for float8, unique_states text[], ordering_key text, on_dead text, concurrency_key text,
-                   concurrency_limit integer, rate_key text, rate_limit integer, rate_period float8, rate_cost integer,
-                   start_within float8, fair_key text, fair_weight integer);
-            enqueue.unique_key := d.unique_key;
-            enqueue.unique_for := coalesce(enqueue.unique_for, make_interval(secs => d.unique_for));
-            enqueue.unique_states := coalesce(enqueue.unique_states, d.unique_states);
-            enqueue.ordering_key := d.ordering_key;
-            enqueue.on_dead := coalesce(enqueue.on_dead, d.on_dead);
-            enqueue.concurrency_key := d.concurrency_key;
-            enqueue.concurrency_limit := coalesce(enqueue.concurrency_limit, d.concurrency_limit);
-            enqueue.rate_key := d.rate_key;
-            enqueue.rate_limit := coalesce(enqueue.rate_limit, d.rate_limit);
-            enqueue.rate_period := coalesce(enqueue.rate_period, make_interval(secs => d.rate_period));
-            enqueue.fair_key := d.fair_key;
-            enqueue.fair_weight := coalesce(enqueue.fair_weight, d.fair_weight);
-            enqueue.rate_cost := coalesce(enqueue.rate_cost, d.rate_cost);
-            enqueue.start_within := coalesce(enqueue.start_within, make_interval(secs => d.start_within));
+                       jsonb_strip_nulls(jsonb_build_object({enqueue.declared_pairs})) || jsonb_build_object('payload', enqueue.payload),
+                       v_declared, '')) as x ({declared_record});
         end if;
     end if;
 
     -- Most jobs set few options. PostgreSQL prepares every part of an expression again in each transaction. So this
     -- check has few parts, and covers only what a plain row needs. If it fails, or is null, the full checks follow
     -- below.
-    if num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, enqueue.ordering_key, enqueue.on_dead,
-                    enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period,
-                    enqueue.after, enqueue.unique_for, enqueue.unique_states, enqueue.start_within, enqueue.rate_cost,
-                    enqueue.fair_key, enqueue.fair_weight) = 0
+    if num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, {enqueue.optional_names}) = 0
        and array[enqueue.on_conflict, enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)]
            = '{skip,hold,object,object}'
        and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
@@ -136,69 +82,72 @@ begin
         enqueue.run_at is not null and enqueue.delay is not null, enqueue.max_attempts, enqueue.max_crashes,
         extract(epoch from enqueue.timeout)::float8, enqueue.unique_key, enqueue.on_conflict, enqueue.headers);
     v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
-    v_more := num_nonnulls(
-        enqueue.ordering_key, nullif(enqueue.on_dead, 'next'), enqueue.concurrency_key, enqueue.concurrency_limit, enqueue.rate_key,
-        enqueue.rate_limit, enqueue.rate_period, enqueue.after, nullif(enqueue.after_failed, 'hold'), enqueue.unique_for,
-        enqueue.unique_states, enqueue.start_within, enqueue.rate_cost, enqueue.fair_key, enqueue.fair_weight) > 0;
-    if v_more and v_problem is null then
-        v_problem := coalesce(
-            {schema}.options_problem(
-                enqueue.unique_key, enqueue.ordering_key, enqueue.on_dead, enqueue.concurrency_key, enqueue.concurrency_limit,
-                enqueue.rate_key, enqueue.rate_limit, extract(epoch from enqueue.rate_period)::float8, enqueue.after,
-                enqueue.after_failed, extract(epoch from enqueue.unique_for)::float8, enqueue.unique_states,
-                extract(epoch from enqueue.start_within)::float8, enqueue.rate_cost, enqueue.fair_key, enqueue.fair_weight),
-            case when enqueue.after is not null then {schema}.parents_problem(enqueue.after) end);
+    if v_problem is null and num_nonnulls({enqueue.optional_names}, nullif(enqueue.after_failed, 'hold')) > 0 then
+        v_problem := coalesce({schema}.options_problem(enqueue.unique_key, {enqueue.more_seconds}),
+                              case when enqueue.after is not null then {schema}.parents_problem(enqueue.after) end);
     end if;
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    if v_more then
-        v_gated := num_nonnulls(enqueue.ordering_key, enqueue.concurrency_key, enqueue.rate_key) > 0
-                   or coalesce(cardinality(enqueue.after), 0) > 0;
-        v_gate := row(null, null, v_run_at, enqueue.ordering_key, coalesce(enqueue.on_dead = 'hold', false), enqueue.concurrency_key,
-                      enqueue.concurrency_limit, enqueue.rate_key, enqueue.rate_limit, enqueue.rate_period, enqueue.rate_cost, null, null, null);
-    end if;
-    if enqueue.unique_key is null then
-        if enqueue.fair_key is not null and not v_gated and v_run_at <= v_now then
-            v_place := ({schema}.turn_places(array[enqueue.queue], array[enqueue.priority], array[enqueue.fair_key],
-                                             array[enqueue.fair_weight], '{}'))[1];
-        end if;
-        insert into {schema}.job as j (kind, payload, queue, priority, run_at, created_at, max_attempts, max_crashes, timeout, headers,
-                                       gated, fair_key, fair_weight)
-        values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority,
-                case when v_gated then {schema}.parked_at() else coalesce(v_place, v_run_at) end, v_now, enqueue.max_attempts, enqueue.max_crashes,
-                enqueue.timeout, enqueue.headers, nullif(v_gated, false), enqueue.fair_key, enqueue.fair_weight)
-        returning j.id into id;
-        if v_gated then
-            perform {schema}.add_gated(id, v_gate, enqueue.after, enqueue.after_failed);
-        end if;
-        if enqueue.start_within is not null then
-            perform {schema}.limit_start(array[id], array[enqueue.start_within]);
-        end if;
-        if enqueue.fair_key is not null and v_place is null then
-            perform {schema}.take_turns(array[id]);
-        end if;
-        created := true;
-        return next;
-        return;
-    end if;
-    if enqueue.on_conflict = 'replace' and cardinality(enqueue.after) > 0 then
+    if enqueue.unique_key is not null and enqueue.on_conflict = 'replace' and cardinality(enqueue.after) > 0 then
         perform {schema}.order_links();
     end if;
-    select x.id, x.created, x.replaced into id, created, v_replaced
-      from {schema}.add_keyed(null, enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at, v_now,
-                              enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.unique_key, enqueue.on_conflict, enqueue.headers,
-                              enqueue.unique_for, enqueue.unique_states, v_gated, v_gate, enqueue.after, enqueue.after_failed) x;
-    if (created or v_replaced) and enqueue.start_within is not null then
-        perform {schema}.limit_start(array[id], array[enqueue.start_within]);
-    end if;
-    if (created or v_replaced) and enqueue.fair_key is not null then
-        perform {schema}.give_turn(id, enqueue.fair_key, enqueue.fair_weight);
-    end if;
-    if v_replaced and not v_gated then
-        perform {schema}.wake(enqueue.queue, array[enqueue.priority::smallint], v_run_at);
-    end if;
+    select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
+           enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.rest_names}
+      into v_job;
+    v_added := {schema}.add_job(null, v_job);
+    id := v_added.id;
+    created := v_added.created;
     return next;
+end
+$fn$;
+
+-- add_job: add one checked job with all that its options need, or find the job that holds its unique_key. Internal.
+--
+-- Params   p: the columns of new_job, and the other options as enqueue has them. p_id: the id that a bulk has reserved for
+--          a job with a unique_key; null: the next one.
+-- Returns  id and created, as enqueue. claimable: whether a job was added or replaced, and waits at no gate.
+-- Sends    a wake-up for a job that it has replaced, unless that is part of a bulk. For a new row the trigger sends it.
+create or replace function {schema}.add_job(p_id bigint, p record, out id bigint, out created boolean, out claimable boolean)
+language plpgsql as $fn$
+#variable_conflict use_column
+declare
+    v_gated    constant boolean := num_nonnulls(p.ordering_key, p.concurrency_key, p.rate_key, nullif(p.after, '{}')) > 0;
+    v_gate     {schema}.gated;
+    v_place    timestamptz;  -- the job's place in its lane, by its fair_key
+    v_replaced boolean;
+begin
+    if v_gated then
+        v_gate := row(null, null, p.run_at, p.ordering_key, coalesce(p.on_dead = 'hold', false), p.concurrency_key, p.concurrency_limit,
+                      p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
+    end if;
+    if p.unique_key is null then
+        if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
+            v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], '{}'))[1];
+        end if;
+        insert into {schema}.job as j (run_at, gated, {new_columns}, {kept_names})
+        values (case when v_gated then {schema}.parked_at() else coalesce(v_place, p.run_at) end, nullif(v_gated, false),
+                {p.new_columns}, {p.kept_names})
+        returning j.id, true into id, created;
+        if v_gated then
+            perform {schema}.add_gated(id, v_gate, p.after, p.after_failed);
+        end if;
+    else
+        select x.id, x.created, x.replaced into id, created, v_replaced from {schema}.add_keyed(p_id, p, v_gated, v_gate) x;
+        if not (created or v_replaced) then
+            claimable := false;
+            return;
+        elsif v_replaced and not v_gated and p_id is null then
+            perform {schema}.wake(p.queue, array[p.priority::smallint], p.run_at);
+        end if;
+    end if;
+    if p.start_within is not null then
+        perform {schema}.limit_start(array[id], array[p.start_within]);
+    end if;
+    if p.fair_key is not null and v_place is null then
+        perform {schema}.take_turns(array[id]);
+    end if;
+    claimable := not v_gated;
 end
 $fn$;
 
@@ -212,9 +161,7 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
     select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, 'default'), coalesce(x.priority, 0),
            greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => coalesce(x.delay, 0)))), p_now,
            coalesce(x.max_attempts, 20), coalesce(x.max_crashes, 3), make_interval(secs => x.timeout), coalesce(x.headers, '{}')
-      from jsonb_to_record(p_job) as x (
-           kind text, payload jsonb, queue text, priority integer, run_at timestamptz, delay float8, max_attempts integer,
-           max_crashes integer, timeout float8, headers jsonb)
+      from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
 $fn$;
 
 -- enqueue_many: add many jobs in one statement. The result is the same as if enqueue was called for each.
@@ -230,11 +177,9 @@ create or replace function {schema}.enqueue_many(jobs jsonb) returns table (ord 
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    c_plain      constant text[] := '{kind,payload,queue,priority,run_at,delay,max_attempts,max_crashes,timeout,headers,on_conflict,as_given}';
+    c_plain      constant text[] := array['kind', 'payload', 'on_conflict', 'as_given', {plain_texts}];
     -- Elements with one of these options need more checks. The others do not pay for them.
-    c_more       constant text[] := array['ordering_key', 'on_dead', 'concurrency_key', 'concurrency_limit', 'rate_key', 'rate_limit',
-                                          'rate_period', 'after', 'after_failed', 'unique_for', 'unique_states', 'start_within',
-                                          'rate_cost', 'fair_key', 'fair_weight'];
+    c_more       constant text[] := array[{more_texts}];
     v_now        timestamptz := clock_timestamp();
     v_problem    text;
     v_plain      boolean;
@@ -245,17 +190,14 @@ declare
     v_children   bigint[];
     v_parents    bigint[];
     v_failed     text[];
-    v_gated      boolean;
-    v_gate       {schema}.gated;
-    v_replaced   boolean;
     v_limited    bigint[];        -- jobs that must start in time
     v_within     interval[];
     v_keys       text[];          -- the fair_key of each job without a unique_key; null: no job has one
-    v_weights    integer[];
     v_places     timestamptz[];   -- their places, if they are due now
     v_queues     text[] := '{}';  -- the queues to wake at the end, with their priorities and times
     v_priorities smallint[] := '{}';
     v_at         timestamptz[] := '{}';
+    v_added      record;
     r            record;
 begin
     if jsonb_typeof(enqueue_many.jobs) is distinct from 'array' then
@@ -291,16 +233,9 @@ begin
         end if;
         if v_problem is null and v_more then
             select format('job %s: %s', p.ord, p.problem) into v_problem from (
-                select e.ordinality as ord,
-                       {schema}.options_problem(
-                           x.unique_key, x.ordering_key, x.on_dead, x.concurrency_key, x.concurrency_limit, x.rate_key, x.rate_limit,
-                           x.rate_period, x.after, x.after_failed, x.unique_for, x.unique_states, x.start_within, x.rate_cost,
-                           x.fair_key, x.fair_weight) as problem
+                select e.ordinality as ord, {schema}.options_problem(x.unique_key, {x.more_names}) as problem
                   from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
-                 cross join lateral jsonb_to_record(e.value) as x (
-                       unique_key text, ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text,
-                       rate_limit integer, rate_period float8, after bigint[], after_failed text, unique_for float8, unique_states text[],
-                       start_within float8, rate_cost integer, fair_key text, fair_weight integer)
+                 cross join lateral jsonb_to_record(e.value) as x ({rest_record})
                  where e.value ?| c_more) p
              where p.problem is not null
              order by p.ord limit 1;
@@ -348,10 +283,10 @@ begin
     perform set_config('pg_supervisor.quiet', 'on', true);
     v_ids := array(select nextval('{schema}.job_id_seq') from generate_series(1, jsonb_array_length(enqueue_many.jobs)));
     if v_more and exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ->> 'fair_key' is not null) then
-        select array_agg(x.key order by x.ord), array_agg(x.weight order by x.ord),
+        select array_agg(x.key order by x.ord),
                {schema}.turn_places(array_agg(x.queue order by x.ord), array_agg(x.priority order by x.ord),
                                     array_agg(case when x.due then x.key end order by x.ord), array_agg(x.weight order by x.ord), '{}')
-          into v_keys, v_weights, v_places
+          into v_keys, v_places
           from (select e.ordinality as ord, n.queue, n.priority, (e.value ->> 'fair_weight')::integer as weight,
                        n.run_at <= v_now and not {schema}.names_gate(e.value) as due,
                        case when e.value ->> 'unique_key' is null then e.value ->> 'fair_key' end as key
@@ -361,15 +296,16 @@ begin
     return query
     with plain as materialized (
         select e.ordinality::integer as ord, v_ids[e.ordinality] as id,
-               v_more and {schema}.names_gate(e.value) as gated, n.*
+               v_more and {schema}.names_gate(e.value) as gated, n.*, {x.kept_values}
           from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
          cross join lateral {schema}.new_job(e.value, v_now) n
+         cross join lateral jsonb_to_record(e.value) as x ({kept_record})
          where e.value ->> 'unique_key' is null
          order by e.ordinality),
     inserted as (
-        insert into {schema}.job (id, run_at, gated, fair_key, fair_weight, {new_columns})
+        insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
         select p.id, case when p.gated then {schema}.parked_at() else coalesce(v_places[p.ord], p.run_at) end, nullif(p.gated, false),
-               v_keys[p.ord], v_weights[p.ord], {p.new_columns}
+               {p.new_columns}, {p.kept_names}
           from plain p)
     select p.ord, p.id, true from plain p;
     select coalesce(array_agg(w.queue), '{}'), coalesce(array_agg(w.priority), '{}'), coalesce(array_agg(w.at), '{}')
@@ -387,9 +323,7 @@ begin
           into v_gates
           from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
          cross join lateral {schema}.new_job(e.value, v_now) n
-         cross join lateral jsonb_to_record(e.value) as x (
-               ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text, rate_limit integer,
-               rate_period float8, rate_cost integer)
+         cross join lateral jsonb_to_record(e.value) as x ({more_record})
          where e.value ->> 'unique_key' is null and {schema}.names_gate(e.value);
         if v_gates is not null then
             select coalesce(array_agg(l.child), '{}'), coalesce(array_agg(l.parent), '{}'), coalesce(array_agg(l.failed), '{}')
@@ -415,32 +349,18 @@ begin
     end if;
 
     for r in
-        select e.ordinality::integer as ord, v_more and {schema}.names_gate(e.value) as gated, n.*, x.*
+        select e.ordinality::integer as ord, n.*, {x.rest_values}
           from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
          cross join lateral {schema}.new_job(e.value, v_now) n
-         cross join lateral jsonb_to_record(e.value) as x (
-               unique_key text, on_conflict text, ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer,
-               rate_key text, rate_limit integer, rate_period float8, after bigint[], after_failed text, unique_for float8,
-               unique_states text[], start_within float8, rate_cost integer, fair_key text, fair_weight integer)
+         cross join lateral jsonb_to_record(e.value) as x ({rest_record})
          where x.unique_key is not null
          order by x.unique_key collate "C", e.ordinality
     loop
+        v_added := {schema}.add_job(v_ids[r.ord], r);
         ord := r.ord;
-        if r.gated then
-            v_gate := row(null, null, r.run_at, r.ordering_key, coalesce(r.on_dead = 'hold', false), r.concurrency_key,
-                          r.concurrency_limit, r.rate_key, r.rate_limit, make_interval(secs => r.rate_period), r.rate_cost, null, null, null);
-        end if;
-        select x.id, x.created, x.replaced into id, created, v_replaced
-          from {schema}.add_keyed(v_ids[r.ord], r.kind, r.payload, r.queue, r.priority, r.run_at, v_now, r.max_attempts, r.max_crashes,
-                                  r.timeout, r.unique_key, coalesce(r.on_conflict, 'skip'), r.headers,
-                                  make_interval(secs => r.unique_for), r.unique_states, r.gated, v_gate, r.after, r.after_failed) x;
-        if (created or v_replaced) and r.start_within is not null then
-            perform {schema}.limit_start(array[id], array[make_interval(secs => r.start_within)]);
-        end if;
-        if (created or v_replaced) and r.fair_key is not null then
-            perform {schema}.give_turn(id, r.fair_key, r.fair_weight);
-        end if;
-        if (created or v_replaced) and not r.gated then
+        id := v_added.id;
+        created := v_added.created;
+        if v_added.claimable then
             v_queues := v_queues || r.queue;
             v_priorities := v_priorities || r.priority::smallint;
             v_at := v_at || r.run_at;
@@ -473,14 +393,9 @@ returns table (ord integer, id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    v_now      timestamptz := clock_timestamp();
-    v_problem  text;
-    v_after    bigint[] := coalesce(enqueue_batch.parents, '{}');
-    v_run_at   timestamptz;
-    v_gated    boolean;
-    v_gate     {schema}.gated;
-    v_replaced boolean;
-    c          record;
+    v_problem text;
+    v_after   bigint[] := coalesce(enqueue_batch.parents, '{}');
+    c         record;
 begin
     if jsonb_typeof(enqueue_batch.callback) is distinct from 'object' then
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
@@ -488,26 +403,14 @@ begin
     enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
     perform {schema}.warn_of_unknown(jsonb_build_array(enqueue_batch.callback));
     v_problem := {schema}.type_problem(enqueue_batch.callback);
-    if v_problem is not null then
-        raise exception 'callback: %', v_problem using errcode = '22023';
+    if v_problem is null then
+        v_problem := {schema}.problem(enqueue_batch.callback);
     end if;
-    select x.* into c
-      from jsonb_to_record(enqueue_batch.callback) as x (
-           kind text, queue text, priority integer, run_at timestamptz, delay float8,
-           max_attempts integer, max_crashes integer, timeout float8, unique_key text, on_conflict text,
-           ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text, rate_limit integer,
-           rate_period float8, after bigint[], after_failed text, unique_for float8, unique_states text[], start_within float8,
-           rate_cost integer, fair_key text, fair_weight integer);
-    v_run_at := greatest(v_now, coalesce(c.run_at, v_now + make_interval(secs => coalesce(c.delay, 0))));
-    v_problem := coalesce(
-        {schema}.problem(c.kind, coalesce(enqueue_batch.callback -> 'payload', '{}'), c.queue, c.priority, v_run_at,
-                         c.run_at is not null and c.delay is not null, c.max_attempts, c.max_crashes, c.timeout, c.unique_key,
-                         coalesce(c.on_conflict, 'skip'), coalesce(enqueue_batch.callback -> 'headers', '{}')),
-        {schema}.delay_problem(c.delay),
-        {schema}.options_problem(c.unique_key, c.ordering_key, c.on_dead, c.concurrency_key, c.concurrency_limit, c.rate_key,
-                                 c.rate_limit, c.rate_period, c.after, c.after_failed, c.unique_for, c.unique_states, c.start_within,
-                                 c.rate_cost, c.fair_key, c.fair_weight),
-        {schema}.parents_problem(c.after));
+    if v_problem is null then
+        select n.*, {x.rest_values} into c
+          from {schema}.new_job(enqueue_batch.callback, clock_timestamp()) n, jsonb_to_record(enqueue_batch.callback) as x ({rest_record});
+        v_problem := {schema}.parents_problem(c.after);
+    end if;
     if v_problem is not null then
         raise exception 'callback: %', v_problem using errcode = '22023';
     end if;
@@ -525,37 +428,9 @@ begin
         v_after := v_after || id;
         return next;
     end loop;
-    v_gated := num_nonnulls(c.ordering_key, c.concurrency_key, c.rate_key) > 0 or v_after <> '{}';
-    v_gate := row(null, null, v_run_at, c.ordering_key, coalesce(c.on_dead = 'hold', false), c.concurrency_key, c.concurrency_limit,
-                  c.rate_key, c.rate_limit, make_interval(secs => c.rate_period), c.rate_cost, null, null, null);
+    c.after := v_after;
     c.after_failed := coalesce(c.after_failed, 'run');
-    ord := 0;
-    if c.unique_key is null then
-        insert into {schema}.job as j (run_at, gated, {new_columns})
-        select case when v_gated then {schema}.parked_at() else v_run_at end, nullif(v_gated, false), {n.new_columns}
-          from {schema}.new_job(enqueue_batch.callback, v_now) n
-        returning j.id into id;
-        created := true;
-        if v_gated then
-            perform {schema}.add_gated(id, v_gate, v_after, c.after_failed);
-        end if;
-    else
-        select x.id, x.created, x.replaced into id, created, v_replaced
-          from {schema}.new_job(enqueue_batch.callback, v_now) n
-         cross join lateral {schema}.add_keyed(
-               null, n.kind, n.payload, n.queue, n.priority, v_run_at, v_now, n.max_attempts, n.max_crashes, n.timeout, c.unique_key,
-               coalesce(c.on_conflict, 'skip'), n.headers, make_interval(secs => c.unique_for), c.unique_states, v_gated, v_gate,
-               v_after, c.after_failed) x;
-        if v_replaced and not v_gated then
-            perform {schema}.wake(coalesce(c.queue, 'default'), array[coalesce(c.priority, 0)::smallint], v_run_at);
-        end if;
-    end if;
-    if (created or v_replaced) and c.start_within is not null then
-        perform {schema}.limit_start(array[id], array[make_interval(secs => c.start_within)]);
-    end if;
-    if (created or v_replaced) and c.fair_key is not null then
-        perform {schema}.give_turn(id, c.fair_key, c.fair_weight);
-    end if;
+    select 0, a.id, a.created into ord, id, created from {schema}.add_job(null, c) a;
     return next;
 end
 $fn$;

@@ -94,16 +94,6 @@ begin
 end
 $fn$;
 
--- give_turn: set the fair_key and the place of a job that the caller has just added or replaced. Internal.
-create or replace function {schema}.give_turn(p_id bigint, p_key text, p_weight integer) returns void
-language plpgsql as $fn$
-begin
-    update {schema}.job j set fair_key = p_key, fair_weight = p_weight where j.id = p_id;
-    update {schema}.gated g set fair_key = p_key where g.job_id = p_id;
-    perform {schema}.take_turns(array[p_id]);
-end
-$fn$;
-
 -- deal_turns: give turns to the due jobs with a fair_key that wait for a permit or a rate. Internal; the caller has
 -- locked the key.
 --

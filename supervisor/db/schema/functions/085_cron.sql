@@ -190,7 +190,7 @@ $fn$;
 create or replace function {schema}.keys_to_fill(p_job jsonb) returns jsonb
 language sql stable as $fn$
     select (select jsonb_object_agg(k, h.options -> k)
-              from unnest(array['unique_key', 'ordering_key', 'concurrency_key', 'rate_key', 'fair_key']) as k
+              from unnest(array[{keys_texts}]) as k
              where h.options ->> k like '%{%' and p_job ->> k is null)
            || jsonb_build_object('arguments', coalesce(h.options -> 'arguments', '{}'))
       from {schema}.handler h
@@ -442,7 +442,6 @@ declare
     v_problem text;
     v_new     boolean;
     v_job     jsonb;
-    o         record;
 begin
     if add_schedule.name is null or octet_length(add_schedule.name) not between 1 and 300 then
         raise exception 'name must be 1 to 300 bytes long' using errcode = '22023';
@@ -465,29 +464,19 @@ begin
     end if;
     -- The job is checked as a tick will add it, so that a key that cannot be filled is refused now.
     -- Keys that need an encrypted payload are left to others (keys_to_fill).
+    add_schedule.options := add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null');
     v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
-    select x.* into o from jsonb_to_record({schema}.completed_one(v_job || coalesce({schema}.keys_to_fill(v_job), '{}'), '')) as x (
-        queue text, priority integer, max_attempts integer, max_crashes integer, timeout float8, unique_key text, headers jsonb,
-        ordering_key text, on_dead text, concurrency_key text, concurrency_limit integer, rate_key text, rate_limit integer,
-        rate_period float8, unique_for float8, unique_states text[], start_within float8, rate_cost integer,
-        fair_key text, fair_weight integer);
-    v_problem := coalesce(
-        {schema}.problem(add_schedule.kind, add_schedule.payload, o.queue, o.priority, null, false, o.max_attempts, o.max_crashes,
-                         o.timeout, o.unique_key, 'skip', coalesce(o.headers, '{}')),
-        {schema}.options_problem(o.unique_key, o.ordering_key, o.on_dead, o.concurrency_key, o.concurrency_limit, o.rate_key,
-                                 o.rate_limit, o.rate_period, null, null, o.unique_for, o.unique_states, o.start_within,
-                                 o.rate_cost, o.fair_key, o.fair_weight),
-        {schema}.size_problem('payload', add_schedule.payload::text, 16384));
+    v_job := {schema}.completed_one(v_job || coalesce({schema}.keys_to_fill(v_job), '{}'), '');
+    v_problem := coalesce({schema}.problem(v_job), {schema}.size_problem('payload', add_schedule.payload::text, 16384));
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
     insert into {schema}.schedule as s (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes, unique_key, payload,
                                         options, added_at, plan_from)
-    values (add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
-            coalesce(o.queue, 'default'), coalesce(o.priority, 0), coalesce(o.max_attempts, 20), coalesce(o.max_crashes, 3),
-            add_schedule.options ->> 'unique_key', add_schedule.payload,
-            add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null'),
-            clock_timestamp(), clock_timestamp())
+    select add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
+           n.queue, n.priority, n.max_attempts, n.max_crashes, add_schedule.options ->> 'unique_key', add_schedule.payload,
+           add_schedule.options, n.created_at, n.created_at
+      from {schema}.new_job(v_job, clock_timestamp()) n
         on conflict (name) do update
        set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
            priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,

@@ -1,4 +1,19 @@
--- What is wrong with a new job. Python checks the same before it sends one (model/job_options.py).
+-- The rules of a job's options: what a job takes from its handler, and what is wrong with a new job. Python applies the
+-- same rules before it sends one (model/options.py).
+
+-- as_declared: add the options that the handler declares to one element of a bulk, unless the element sets them itself.
+-- Internal.
+--
+-- Options that belong to a key apply only if the job or the handler sets that key.
+create or replace function {schema}.as_declared(p_job jsonb, p_options jsonb) returns jsonb
+language plpgsql immutable as $fn$
+declare
+    v_given jsonb := p_job - array(select x.key from jsonb_each(p_job) x where x.value = 'null' and p_options ? x.key);
+    v_all   jsonb := p_options || v_given;
+begin
+    return v_all - array(select b.name from (values {all_belonging}) as b (name, key) where not v_given ? b.name and v_all ->> b.key is null);
+end
+$fn$;
 
 -- problem: describe what is wrong with a new job; null if nothing is. Internal.
 --
@@ -39,12 +54,7 @@ $fn$;
 -- options_problem: check the other options: keys, limits, parents, and how long a key is held. Internal.
 --
 -- It is separate from `problem`, so that jobs without such options do not pay for it. PostgreSQL inlines it too.
-create or replace function {schema}.options_problem(
-    p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,
-    p_rate_key text, p_rate_limit integer, p_rate_period_s float8, p_after bigint[], p_after_failed text,
-    p_unique_for_s float8, p_unique_states text[], p_start_within_s float8, p_rate_cost integer,
-    p_fair_key text, p_fair_weight integer
-) returns text
+create or replace function {schema}.options_problem(p_unique_key text, {more_parameters}) returns text
 language sql immutable as $fn$
     select case
         when octet_length(p_ordering_key) not between 1 and 1024
@@ -92,6 +102,18 @@ language sql immutable as $fn$
             then 'unique_for is not given, and unique_states has one that ends never'
         when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
     end
+$fn$;
+
+-- problem: check all options of one job in JSON. Internal. The caller has checked their types (type_problem).
+create or replace function {schema}.problem(p_job jsonb) returns text
+language sql stable as $fn$
+    select coalesce(
+               {schema}.problem(x.kind, coalesce(p_job -> 'payload', '{}'), x.queue, x.priority,
+                                coalesce(x.run_at, now() + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
+                                x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
+                                coalesce(p_job -> 'headers', '{}')),
+               {schema}.delay_problem(x.delay), {schema}.options_problem(x.unique_key, {x.more_names}))
+      from jsonb_to_record(p_job) as x (kind text, {plain_record}, {rest_record})
 $fn$;
 
 -- parents_problem: describe what is wrong with the parents of a new job; null if nothing is. Internal.

@@ -1,0 +1,60 @@
+"""The lists of a job's options in the SQL of enqueueing, made from the table in model/options.py.
+
+A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` reads the options from the row `x`.
+
+    all        every option                             plain     those of a plain job
+    more       MORE                                     rest      MORE, unique_key and on_conflict
+    optional   those of MORE that are null if not given keys      those that may name arguments
+    declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
+
+The forms are the cases of `placeholder`. A length of time is an interval in `enqueue`, and seconds in JSON and checks.
+"""
+
+from typing import Final
+
+from supervisor.db.schema import job_columns
+from supervisor.model.options import DECLARED, KEYS, MORE, OPTIONS, PLAIN, Option
+
+_GROUPS: Final = {
+    "all": tuple(OPTIONS),
+    "plain": PLAIN,
+    "more": MORE,
+    "rest": ("unique_key", "on_conflict", *MORE),
+    "optional": tuple(name for name in MORE if OPTIONS[name].default == "null"),
+    "keys": KEYS,
+    "declared": ("unique_key", *DECLARED),
+    "kept": tuple(name for name in job_columns.ADDED if name in OPTIONS),
+}
+
+
+def placeholder(name: str, row: str | None) -> str | None:
+    """The SQL text for the list *name*, of the row *row* if it is given. None if there is no such list."""
+    group, _, form = name.partition("_")
+    items = [_item(OPTIONS[one], form, f"{row}.{one}" if row else one) for one in _GROUPS.get(group, ())]
+    return ", ".join(filter(None, items)) or None
+
+
+def _item(option: Option, form: str, value: str) -> str | None:
+    name, sql, length = option.name, option.type.sql, option.type.sql == "interval"
+    match form:
+        case "names":
+            return value
+        case "texts":
+            return f"'{name}'"
+        case "signature":  # of enqueue
+            return f"{name} {sql} default {option.default}"
+        case "record":  # for jsonb_to_record
+            return f"{name} {'float8' if length else sql}"
+        case "values":  # of such a record, with the types of enqueue
+            return f"make_interval(secs => {value}) as {name}" if length else value
+        case "parameters":  # of a check
+            return f"p_{name}_s float8" if length else f"p_{name} {sql}"
+        case "seconds":  # the parameters of enqueue, for a check
+            return f"extract(epoch from {value})::float8" if length else value
+        case "pairs":  # the same for jsonb_build_object, without intervals: seconds cannot express months
+            return None if length else f"'{name}', {value}"
+        case "completed":  # such an object as a record, with the intervals of enqueue again
+            return f"coalesce(enqueue.{name}, make_interval(secs => {value}))" if length else value
+        case "belonging":  # rows of the option and its key
+            return option.key and f"('{name}', '{option.key}')"
+    return None

@@ -1,0 +1,362 @@
+"""The options of a job: one table of their names, types, limits and places, and their signatures for editors.
+
+    OPTIONS --> the checks in Python, the statements of clients, the lists in SQL, `supervisor enqueue`, `@handler`
+            <-- the typed signatures at the end of this file, and the limits in SQL: tests compare them with the table
+
+A new option needs a row at the end of OPTIONS, a line in one of the TypedDicts and in JobFields, and its check in SQL.
+
+Always true: options that pass here are stored as they are. Only the database can say whether the parents are known. A
+key and its limits are given together or not at all. No check touches the database.
+
+Elsewhere: the job (new_job.py); the same rules in SQL (functions/028_options.sql); an option that is a column of the
+job (db/schema/job_columns.py); what the options do (docs/enqueue.md, docs/order.md).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import datetime
+from enum import Flag, auto
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, get_args
+
+from supervisor.errors import InvalidJob
+from supervisor.model.job_options import MAX_DELAY_S, Enqueued, Seconds, check_int, check_seconds, parents
+from supervisor.model.payload import check_key, check_name
+
+OnConflict: TypeAlias = Literal["skip", "replace", "raise"]
+OnDead: TypeAlias = Literal["next", "hold"]
+AfterFailed: TypeAlias = Literal["hold", "cancel", "run"]
+State: TypeAlias = Literal["queued", "running", "done", "dead", "cancelled"]
+
+MIN_PRIORITY: Final = -100
+MAX_PRIORITY: Final = 100
+MAX_TRIES: Final = 2**31 - 1  # the range of their columns
+MAX_TIMEOUT_S: Final = 366 * 86_400.0
+MAX_RATE: Final = 1_000_000  # of jobs; with a rate_cost the limit may be higher
+MIN_RATE_GAP_S: Final = 0.02
+_LIVING: Final = ("queued", "running")
+
+
+class UsualText(str):
+    """A default text, which was not set for the job. The handler of the job's kind may have declared another one."""
+
+    __slots__ = ()
+
+
+class UsualNumber(int):
+    """A default number, in the same way."""
+
+    __slots__ = ()
+
+
+DEFAULT_QUEUE: Final = UsualText("default")
+DEFAULT_PRIORITY: Final = UsualNumber(0)
+DEFAULT_MAX_ATTEMPTS: Final = UsualNumber(20)
+DEFAULT_MAX_CRASHES: Final = UsualNumber(3)
+
+
+class Where(Flag):
+    """Where an option may be given besides SQL: for one JOB in Python or a shell, for a SCHEDULE, or on a HANDLER."""
+
+    JOB = auto()
+    SCHEDULE = auto()
+    HANDLER = auto()
+
+
+class OptionType(NamedTuple):
+    """The values that an option takes.
+
+    Attributes:
+        sql: The type of the parameter of `enqueue`. In JSON an interval is a number of seconds.
+        check: Takes the name and a value, and returns the value as JSON has it. Raises InvalidJob. The default is for
+            options that NewJob checks itself.
+        limits: The least and the greatest value of a number, or of a length of time in seconds.
+        words: The only texts that it takes.
+    """
+
+    sql: str
+    check: Callable[[str, Any], Any] = lambda _, value: value
+    limits: tuple[float, float] | None = None
+    words: tuple[str, ...] = ()
+
+
+class Option(NamedTuple):
+    """A row of the table.
+
+    Attributes:
+        name: Its name in SQL and JSON. *keyword* and *flag* are those in Python and in a shell, if they differ.
+        help: Its line in `supervisor enqueue --help`.
+        key: The key that it belongs to. A handler may declare it although only some of its jobs have that key.
+        default: The default of the parameter of `enqueue`, as SQL.
+    """
+
+    name: str
+    type: OptionType
+    help: str
+    where: Where = Where.JOB | Where.SCHEDULE | Where.HANDLER
+    key: str | None = None
+    default: str = "null"
+    keyword: str | None = None
+    flag: str | None = None
+
+
+def _whole(least: int, most: int) -> OptionType:
+    return OptionType("int", lambda name, value: check_int(name, value, least, most), (least, most))
+
+
+def _length(most: float, least: float = 0) -> OptionType:
+    def check(name: str, value: object) -> float:
+        seconds = check_seconds(name, value, most)
+        if seconds < least:
+            raise InvalidJob(name, f"must be at least {least:g} second")
+        return seconds
+
+    return OptionType("interval", check, (least, most))
+
+
+def _one_of(literal: object) -> OptionType:
+    *others, last = words = get_args(literal)
+
+    def check(name: str, value: object) -> object:
+        if value not in words:
+            raise InvalidJob(name, f"must be {', '.join(map(repr, others))} or {last!r}")
+        return value
+
+    return OptionType("text", check, words=words)
+
+
+def _states(name: str, value: object) -> list[str]:
+    listed = list(value) if isinstance(value, Iterable) and not isinstance(value, str) else []
+    if not listed or not all(state in get_args(State) for state in listed):
+        raise InvalidJob(name, f"must be one or more of {', '.join(get_args(State))}")
+    return list(dict.fromkeys(listed))
+
+
+_KEY: Final = OptionType("text", check_key)
+_OF_HANDLER: Final = " (default: the handler's)."
+
+# The order is that of the parameters of `enqueue`, which callers may give by position.
+_TABLE: Final = (
+    Option("queue", OptionType("text", check_name), f"The job's queue{_OF_HANDLER}"),
+    Option("priority", _whole(MIN_PRIORITY, MAX_PRIORITY), f"-100 to 100; a smaller number runs sooner{_OF_HANDLER}"),
+    Option("run_at", OptionType("timestamptz"), "Run the job at this time: 2030-01-31T09:00:00+01:00.", Where.JOB,
+           flag="at"),
+    Option("delay", OptionType("interval"), "Run the job after this time: 90 (seconds), 10s, 5m, 1h30m, 2d.", Where.JOB,
+           keyword="in_", flag="in"),
+    Option("max_attempts", _whole(1, MAX_TRIES), f"The job is dead after this many failed attempts{_OF_HANDLER}"),
+    Option("max_crashes", _whole(0, MAX_TRIES),
+           f"The job is dead after this many crashes; with 0, no crash is retried{_OF_HANDLER}"),
+    Option("timeout", _length(MAX_TIMEOUT_S), f"How long one run may take{_OF_HANDLER}"),
+    Option("unique_key", _KEY, "At most one job holds this key."),
+    Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", Where.JOB, default="'skip'"),
+    Option("headers", OptionType("jsonb"), "A header to store beside the payload; repeatable.",
+           Where.JOB | Where.SCHEDULE, default="'{}'", flag="header"),
+    Option("ordering_key", _KEY, "Jobs with the same key run one at a time, in order."),
+    Option("on_dead", _one_of(OnDead), "If this job is dead, run the next job of its ordering key, or hold them back.",
+           key="ordering_key"),
+    Option("concurrency_key", _KEY, "Jobs with the same key share a limit on how many run at once."),
+    Option("concurrency_limit", _whole(1, 10_000), "How many jobs of the concurrency key may run at once.",
+           key="concurrency_key"),
+    Option("rate_key", _KEY, "Jobs with the same key share a limit on how many start in a period."),
+    Option("rate_limit", _whole(1, 10**9), "How many jobs of the rate key may start in a period.", key="rate_key"),
+    Option("rate_period", _length(366 * 86_400.0, 1), "The length of that period.", key="rate_key"),
+    Option("after", OptionType("bigint[]", lambda _, value: parents(value)),
+           "A job that must be done before this one starts; repeatable.", Where.JOB),
+    Option("after_failed", _one_of(AfterFailed), "What to do if a job of --after is dead or cancelled.", Where.JOB,
+           default="'hold'"),
+    Option("unique_for", _length(MAX_DELAY_S), "Hold the key for this long after the enqueue, even if the job is done.",
+           key="unique_key"),
+    Option("unique_states", OptionType("text[]", _states), "A state in which the job holds the key; repeatable.",
+           key="unique_key", flag="unique-state"),
+    Option("start_within", _length(MAX_DELAY_S), "Cancel the job if it has not started this long after it is due."),
+    Option("rate_cost", _whole(1, 10**9), "How much of the rate limit this job uses up (default: 1).", key="rate_key"),
+    Option("fair_key", _KEY, "Jobs with different keys take turns in their queue."),
+    Option("fair_weight", _whole(1, 10), "How many turns the fair key gets while others get one (default: 1).",
+           key="fair_key"),
+    Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
+)  # fmt: skip
+
+OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
+#: The defaults of options that a handler may declare for all its jobs. What a job sets itself comes first.
+USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
+    "queue": DEFAULT_QUEUE,
+    "priority": DEFAULT_PRIORITY,
+    "max_attempts": DEFAULT_MAX_ATTEMPTS,
+    "max_crashes": DEFAULT_MAX_CRASHES,
+}
+#: The options of a plain job, which takes the quick ways into the table.
+PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
+#: The others, such as keys, limits, parents and expiry. Only jobs that have one pay for their checks.
+MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
+#: Those of MORE that a handler may declare.
+DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where)
+#: The options that may name arguments in braces.
+KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
+BELONGS: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
+_TOGETHER: Final = (("concurrency_key", "concurrency_limit"), ("rate_key", "rate_limit"), ("rate_key", "rate_period"))
+
+
+def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, Any]:
+    """Return the *given* options of MORE, checked, as enqueue_many takes them: seconds, states, ids.
+
+    Raises:
+        InvalidJob: with the field that cannot be stored, or that is missing beside another.
+    """
+    made = check_each(given)
+    if not made:
+        return made
+    for name, key in BELONGS.items():
+        if name in made and (unique_key if key == "unique_key" else made.get(key)) is None:
+            raise InvalidJob(key, f"must be given with {name}")
+    for key, needed in _TOGETHER:
+        if key in made and needed not in made:
+            raise InvalidJob(needed, f"must be given with {key}")
+    ended = [state for state in made.get("unique_states", ()) if state not in _LIVING]
+    if ended and "unique_for" not in made:
+        raise InvalidJob("unique_for", f"must be given with {ended[0]!r} in unique_states: no key is held for ever")
+    if made.get("after") == []:
+        del made["after"]
+    return made
+
+
+def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Do the same as `check_more`, but do not check what must be given together: the rest may be given elsewhere."""
+    made = {name: OPTIONS[name].type.check(name, value) for name, value in given.items() if value is not None}
+    if "rate_cost" in made:
+        if "rate_limit" in made and made["rate_cost"] > made["rate_limit"]:
+            raise InvalidJob("rate_cost", f"must be at most {made['rate_limit']}, the rate_limit")
+        return made
+    if "rate_limit" in made:
+        check_int("rate_limit", made["rate_limit"], 1, MAX_RATE)
+    if "rate_limit" in made and "rate_period" in made and made["rate_period"] / made["rate_limit"] < MIN_RATE_GAP_S:
+        found = f"{made['rate_limit']} in {made['rate_period']:g} s"
+        raise InvalidJob("rate_limit", f"is {found}, must be one per 20 ms or less")
+    return made
+
+
+def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a job: those *chosen* for it, and those of its handler's *own* whose key it has."""
+    made = {**own, **chosen}
+    return {
+        name: value
+        for name, value in made.items()
+        if name not in BELONGS or name in chosen or made.get(BELONGS[name]) is not None
+    }
+
+
+class DeclaredOptions(TypedDict, total=False):
+    """The options of DECLARED. JobOptions describes them."""
+
+    unique_for: Seconds | None
+    unique_states: Iterable[State] | None
+    ordering_key: str | None
+    on_dead: OnDead | None
+    concurrency_key: str | None
+    concurrency_limit: int | None
+    rate_key: str | None
+    rate_limit: int | None
+    rate_period: Seconds | None
+    start_within: Seconds | None
+    rate_cost: int | None
+    fair_key: str | None
+    fair_weight: int | None
+
+
+class ScheduledOptions(DeclaredOptions, total=False):
+    """The options of the jobs of a schedule. They mean the same as for an enqueue."""
+
+    queue: str | None
+    priority: int | None
+    max_attempts: int | None
+    max_crashes: int | None
+    timeout: Seconds | None
+    unique_key: str | None
+    headers: Mapping[str, Any] | None
+
+
+class JobOptions(ScheduledOptions, total=False):
+    """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
+
+    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}".
+
+    Attributes:
+        queue, unique_key: Texts.
+        priority: -100..100; smaller runs sooner.
+        run_at: An aware datetime. A past time means now.
+        in_: Seconds or a timedelta from now, instead of run_at.
+        max_attempts: 1 or more.
+        max_crashes: 0 or more. With 0 the job never starts again after a crash that it may have caused.
+        timeout: Seconds or a timedelta.
+        headers: A mapping that is stored beside the payload.
+        unique_states: The states in which a job holds its unique_key: of queued, running, done, dead and cancelled. The
+            default is the first two, and with unique_for the first three.
+        unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
+        start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
+            cancelled as expired.
+
+    Jobs with the following options wait for their turn, and do not delay other jobs (docs/order.md).
+
+        ordering_key: Jobs with the same key run one at a time, in the order in which they were enqueued.
+        on_dead: What follows a dead job of that key: "next" runs the next one, "hold" holds those behind it.
+        concurrency_key, concurrency_limit: At most so many jobs with the same key run at a time.
+        rate_key, rate_limit, rate_period: At most so many jobs with the same key start in a period (seconds or a
+            timedelta), evenly spread, and at most one per 20 ms.
+        rate_cost: How much of the rate_limit the job uses up, if that counts tokens, bytes or credits and not jobs.
+            `job.spent` corrects it after the run.
+        fair_key, fair_weight: Jobs with different keys take turns in their queue, however many jobs each key has. A key
+            with the weight 3 gets three turns while others get one.
+        after: Up to 1,000 jobs that must be done first: answers of enqueues, or ids.
+        after_failed: What happens if one of them is dead or cancelled: "hold" (wait for its retry), "cancel" or "run".
+    """
+
+    run_at: datetime | None
+    in_: Seconds | None
+    after: Iterable[Enqueued | int] | None
+    after_failed: AfterFailed | None
+
+
+class EnqueueOptions(JobOptions, total=False):
+    """JobOptions, and how the job is sent.
+
+    Attributes:
+        on_conflict: What happens if another job holds the unique key. "skip" keeps that job. "replace" gives a queued
+            one the new content, but keeps a running or ended one. "raise" raises UniqueConflict.
+        schema: The schema of the queue. The default is SUPERVISOR_SCHEMA or "supervisor".
+    """
+
+    on_conflict: OnConflict | None
+    schema: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class JobFields:
+    """The parameters of NewJob."""
+
+    kind: str
+    payload: Mapping[str, Any] | str | None = field(default=None, repr=False)
+    _: KW_ONLY
+    queue: str = DEFAULT_QUEUE
+    priority: int = DEFAULT_PRIORITY
+    run_at: datetime | None = None
+    in_: Seconds | None = None
+    max_attempts: int = DEFAULT_MAX_ATTEMPTS
+    max_crashes: int = DEFAULT_MAX_CRASHES
+    timeout: Seconds | None = None
+    unique_key: str | None = None
+    headers: Mapping[str, Any] | None = field(default=None, repr=False)
+    unique_for: Seconds | None = None
+    unique_states: Iterable[State] | None = None
+    ordering_key: str | None = None
+    on_dead: OnDead | None = None
+    concurrency_key: str | None = None
+    concurrency_limit: int | None = None
+    rate_key: str | None = None
+    rate_limit: int | None = None
+    rate_period: Seconds | None = None
+    after: Iterable[Enqueued | int] | None = None
+    after_failed: AfterFailed | None = None
+    start_within: Seconds | None = None
+    rate_cost: int | None = None
+    fair_key: str | None = None
+    fair_weight: int | None = None
