@@ -14,14 +14,14 @@ from supervisor.db.statements import scripts
 _TABLE: Final = re.compile(r"create (?:unlogged )?table \{schema\}\.(\w+)\s*(partition of\b)?(.*)", re.DOTALL)
 _WITH: Final = re.compile(r"\)\s*with\s*\(([^()]*)\)$", re.DOTALL)
 _SET: Final = re.compile(r"alter table \{schema\}\.(\w+)\s+set\s*\(([^()]*)\)", re.DOTALL)
-_INDEX: Final = re.compile(r"create (unique )?index (\w+) on \{schema\}\.(\w+)(.*)", re.DOTALL)
+_INDEX: Final = re.compile(r"create (unique )?index (concurrently )?(\w+) on \{schema\}\.(\w+)(.*)", re.DOTALL)
 _KEY_OF_TABLE: Final = re.compile(r"primary key\s*\(([^()]*)\)")
 _KEY_OF_COLUMN: Final = re.compile(r"^\s*(\w+)\s[^,\n]*\bprimary key\b", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
 class ExpectedIndex:
-    """An index: its table, and the statement that creates it. The placeholder {schema} is still in that statement."""
+    """An index: its table, and the statement or command that creates it, with the placeholder {schema}."""
 
     table: str
     made_by: str
@@ -57,10 +57,12 @@ def shipped() -> ExpectedSchema:
             elif later := _SET.fullmatch(statement):
                 found.options[later[1]].update(_pairs(later[2]))
             elif index := _INDEX.fullmatch(statement):
-                unique, name, on, rest = index.groups()
+                unique, late, name, on, rest = index.groups()
                 how = "" if on in partitioned else " concurrently"
                 made_by = f"create {unique or ''}index{how} {name} on {{schema}}.{on}{rest}"
-                found.indexes[name] = ExpectedIndex(on, " ".join(made_by.split()))
+                found.indexes[name] = ExpectedIndex(
+                    on, "supervisor migrate" if late and not how else " ".join(made_by.split())
+                )
     return found
 
 

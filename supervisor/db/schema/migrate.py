@@ -7,7 +7,8 @@ Functions are installed again after each migration, and if their text differs fr
 release has installed them, they stay: two releases may have the same schema version and different functions.
 
 If another transaction holds a lock on a table, the migration tries several times, with a short wait each and pauses in
-between. A statement that waits for a table lock blocks all later users of the table.
+between. A statement that waits for a table lock blocks all later users of the table. Indexes on large tables are
+built after the transaction (late_indexes.py).
 
 Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
 after a migration: migrations only add things, and functions keep their names and parameters until no released version
@@ -26,11 +27,12 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import own_tables, roles
+from supervisor.db.schema import late_indexes, own_tables, roles
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.runtime.version import VERSION, older
 
 _LOCK: Final = "select pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
+_BUILDS: Final = "select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor indexes ' || {schema_literal}, 0))"
 PARTITIONS_AHEAD: Final = 3
 TABLE: Final = (
     "create table if not exists {schema}.migration (version integer primary key, name text not null, "
@@ -119,7 +121,8 @@ def migrate(
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
         RolesRefused: The roles cannot be created. Nothing was changed.
-        DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed.
+        DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed,
+            unless the error says that only an index is missing.
     """
     statements.check_schema(schema)
     made = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_S)
@@ -130,7 +133,9 @@ def migrate(
             tries += 1
             try:
                 with conn.transaction():
-                    return _migrate(conn, schema, min(LOCK_WAIT_S, lock_timeout_s), role_prefix)
+                    report = _migrate(conn, schema, min(LOCK_WAIT_S, lock_timeout_s), role_prefix)
+                    unfinished = late_indexes.missing(conn, schema)
+                break
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
                 pause = random.uniform(0.5, 1.0) * _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
                 if time.monotonic() + pause > until:
@@ -138,6 +143,34 @@ def migrate(
                 time.sleep(pause)
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration undone: {first_line(error)}", 0.0) from error
+        if unfinished:
+            _build_indexes(conn, made, schema, lock_timeout_s)
+    return report
+
+
+def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patience_s: float) -> None:
+    """Build the indexes that migrations have left, unless another process does. *guard* holds the lock for that."""
+    with guard.transaction(), connect_sync(conninfo, statement_timeout_s=0) as conn:
+        cur = guard.cursor(row_factory=tuple_row)
+        cur.execute(_NO_LIMITS)
+        # Without parameters the statement leaves no snapshot behind, which the build would wait for.
+        if cur.execute(statements.render(_BUILDS, schema).encode(), prepare=False).fetchone() != (True,):
+            return
+        tries = 0
+        while left := late_indexes.missing(conn, schema):
+            began, tries = time.monotonic(), tries + 1
+            try:
+                late_indexes.build(conn, schema, left[0], wait_s=patience_s, blocking_s=LOCK_WAIT_S)
+            except psycopg.OperationalError as error:
+                pause = _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
+                patience_s -= time.monotonic() - began + pause
+                if patience_s < LOCK_WAIT_S or not isinstance(error, psycopg.errors.LockNotAvailable):
+                    raise DatabaseUnavailable(
+                        f"schema {schema} is migrated and usable, but its index {left[0].name} is not built: "
+                        f"{first_line(error)}. Wait until long transactions have ended, and migrate again",
+                        0.0,
+                    ) from error
+                time.sleep(pause)
 
 
 def _blocked(conn: psycopg.Connection, schema: str, tries: int, patience_s: float) -> str:
@@ -174,7 +207,7 @@ def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_pre
         version = version_of(script)
         if version <= before:
             continue
-        cur.execute(statements.render(text, schema).encode())
+        cur.execute(statements.render(late_indexes.in_transaction(text), schema).encode())
         cur.execute(sql.SQL("insert into {}.migration (version, name) values (%s, %s)").format(name), (version, script))
         applied.append(script)
     digest = functions_digest(schema)

@@ -5,7 +5,8 @@
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
-Always true: the script produces the same schema as `migrate`. It too leaves the functions of a newer release alone.
+Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
+too leaves the functions of a newer release alone.
 
 Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import migrate, roles
+from supervisor.db.schema import late_indexes, migrate, roles
 from supervisor.runtime.version import VERSION, older_in_sql
 
 _BEGIN: Final = """\
@@ -101,7 +102,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
     parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, **named)]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
-            parts.append(_MIGRATION.format(name=name, text=text.strip(), version=version))
+            parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
     digest = migrate.functions_digest(schema)
     then = (
         _KEEP.format(schema="{schema}", partitions=migrate.PARTITIONS_AHEAD) if role_prefix is None else _REFUSE_ROLES

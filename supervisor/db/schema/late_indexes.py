@@ -1,0 +1,99 @@
+"""Indexes on tables that may be large. A migration asks for one by `create index concurrently`.
+
+    the table is small --> built in the migration's transaction
+    the table is large --> left out there; `migrate` builds it after its commit, while jobs are added and claimed
+
+Always true: the product is right without such an index, only slower. If a build is interrupted, the next `migrate` goes
+on with it.
+
+Elsewhere: the transaction (migrate.py, script.py); the doctor reports an index that is missing.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+import psycopg
+from psycopg import sql
+from psycopg.rows import tuple_row
+
+from supervisor.db import statements
+
+SMALL_BYTES = 16 * 2**20
+"""Reading a table of this size holds up claims no longer than a migration's wait for a lock does."""
+
+_LATE: Final = re.compile(r"^create index concurrently (\w+) on \{schema\}\.(\w+) ([^;]+);", re.MULTILINE)
+_PARTS: Final = """
+select c.oid, c.relname from pg_catalog.pg_class c
+ where c.relkind = 'r' and (c.oid = '{{schema}}.{table}'::regclass
+       or c.oid in (select relid from pg_catalog.pg_partition_tree('{{schema}}.{table}')))"""
+_IF_SMALL: Final = """\
+do $late$ begin
+    if (select sum(pg_catalog.pg_relation_size(oid)) from ({parts}) p) <= {small} then
+        create index {name} on {{schema}}.{table} {how};
+    else
+        raise notice 'index {name} is left to `supervisor migrate`, which builds it without stopping the services';
+    end if;
+end $late$;"""
+_VALID: Final = "select indisvalid from pg_catalog.pg_index where indexrelid = pg_catalog.to_regclass(%s)"
+
+
+class LateIndex(NamedTuple):
+    """An index, its table, and the rest of its definition."""
+
+    name: str
+    table: str
+    how: str
+
+
+def in_transaction(migration: str) -> str:
+    """The text of a *migration* as it runs in a transaction: it builds these indexes only on small tables."""
+
+    def if_small(found: re.Match[str]) -> str:
+        index = LateIndex(*found.groups())
+        return _IF_SMALL.format(parts=_PARTS.format(table=index.table), small=SMALL_BYTES, **index._asdict())
+
+    return _LATE.sub(if_small, migration)
+
+
+def missing(conn: psycopg.Connection, schema: str) -> list[LateIndex]:
+    """The indexes that are still to be built."""
+    wanted = [LateIndex(*one) for _, text in statements.scripts("schema/migrations") for one in _LATE.findall(text)]
+    return [index for index in wanted if not _valid(conn, schema, index.name)]
+
+
+def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: float, blocking_s: float) -> None:
+    """Build *index*. Raises psycopg.OperationalError if that has to wait for too long.
+
+    Args:
+        conn: In autocommit.
+        wait_s: The longest wait for an older transaction. Nothing waits behind it.
+        blocking_s: The longest wait for a lock that acknowledgements wait behind.
+    """
+
+    def run(text: str) -> list[tuple[int, str]]:
+        cur = conn.cursor(row_factory=tuple_row).execute(statements.render(text, schema).encode())
+        return cur.fetchall() if cur.description else []
+
+    run(f"set lock_timeout = {int(wait_s * 1000)}")
+    try:
+        # PostgreSQL cannot build concurrently on a partitioned table. But it adopts the indexes of the partitions.
+        for _, table in run(_PARTS.format(table=index.table)):
+            name = index.name if table == index.table else f"{table}_{index.name}"
+            if not _valid(conn, schema, name):
+                run(f"drop index concurrently if exists {{schema}}.{_quoted(name)}")
+                run(f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.how}")
+        if not _valid(conn, schema, index.name):
+            run(f"set lock_timeout = {int(blocking_s * 1000)}")
+            run(f"create index {index.name} on {{schema}}.{index.table} {index.how}")
+    finally:
+        if not conn.broken:
+            run("reset lock_timeout")
+
+
+def _valid(conn: psycopg.Connection, schema: str, name: str) -> bool:
+    row = conn.cursor(row_factory=tuple_row).execute(_VALID, (f"{_quoted(schema)}.{_quoted(name)}",)).fetchone()
+    return bool(row and row[0])
+
+
+def _quoted(name: str) -> str:
+    return sql.Identifier(name).as_string(None)
