@@ -47,18 +47,14 @@ _PARAMETERS: Final = {
 }
 
 
-def _flag(option: Option) -> str:
-    return f"--{option.flag or option.name.replace('_', '-')}"
-
-
 def _parameter(name: str, option: Option) -> inspect.Parameter:
     """The parameter of the command for an option of a job."""
     kind, metavar, _ = _IN_A_SHELL[option.type.sql]
     if option.type.words:
         kind = Literal[option.type.words]
     elif option.name in KEYS or option.type.sql == "text[]":
-        metavar = _flag(option).rpartition("-")[2].upper()
-    described = typer.Option(_flag(option), metavar=metavar, help=option.help)
+        metavar = option.in_a_shell.rpartition("-")[2].upper()
+    described = typer.Option(option.in_a_shell, metavar=metavar, help=option.help)
     annotation = cast(Any, Annotated)[kind | None, described]
     default = "skip" if name == "on_conflict" else None
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
@@ -68,8 +64,8 @@ def _value(option: Option, given: Any) -> Any:
     """The value for NewJob of what was *given* in the shell."""
     read = _IN_A_SHELL[option.type.sql][2]
     if read is header:
-        return dict(read_option(_flag(option), text, read) for text in given)
-    return given if read is None else read_option(_flag(option), given, read)
+        return dict(read_option(option.in_a_shell, text, read) for text in given)
+    return given if read is None else read_option(option.in_a_shell, given, read)
 
 
 def _with_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -13,6 +13,7 @@ import typer
 
 from supervisor.cli.options import DatabaseUrl, Decrypt, JobId, Json, Schema
 from supervisor.cli.selection import chosen, with_filter_options
+from supervisor.db.schema.job_columns import shown
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -64,11 +65,14 @@ def list_(
         why = output.first_line(row.last_error, 120)
         if row.reason and row.status == "dead":
             why = f"{row.reason}: {why}" if why else row.reason
+        kind = output.cell(row.kind)
+        for name, texts in shown(asdict(row)).items():
+            kind.append(f"\n{name.replace('_', ' ')}: {output.clean(', '.join(texts))}", "dim")
         table.add_row(
             str(row.id),
             output.status_cell(row.status),
             output.cell(row.queue),
-            output.cell(row.kind),
+            kind,
             str(row.priority),
             f"{row.attempts}/{row.max_attempts}",
             str(row.crashes),
@@ -228,9 +232,11 @@ def _show(
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
     if gate is not None and gate.children:
         grid.add_row("before jobs", ", ".join(map(str, gate.children)))
-    for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "fair_key", "fair_weight", "locked_by"):
+    for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
         if row[name]:
             grid.add_row(name.replace("_", " "), output.cell(row[name]))
+    for name, texts in shown(row).items():
+        grid.add_row(name.replace("_", " "), output.cell(", ".join(texts)))
     if row["timeout_s"] is not None:
         grid.add_row("timeout", output.length(row["timeout_s"]))
     for name in _TIMES:

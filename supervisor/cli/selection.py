@@ -16,11 +16,12 @@ import typer
 from supervisor.cli.error_report import wrong_use
 from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
 from supervisor.errors import InvalidJob
+from supervisor.model.options import OPTIONS
 
 
 def option_of(name: str) -> str:
-    """The option for the condition *name*."""
-    return "--" + name.replace("_", "-")
+    """The option for the condition *name*. One that `supervisor enqueue` has too is typed as it is there."""
+    return OPTIONS[name].in_a_shell if name in OPTIONS else "--" + name.replace("_", "-")
 
 
 def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:

@@ -21,10 +21,12 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from supervisor.control.selection import CONDITIONS
 from supervisor.dashboard import csrf, plots
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
+from supervisor.db.schema import job_columns
 from supervisor.runtime import formatting
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
@@ -138,7 +140,8 @@ def environment() -> Environment:
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
-    made.globals.update(spark=spark, count=formatting.count, ranges=RANGES)
+    made.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS)
+    made.globals.update(shown=lambda job: job_columns.shown(job if isinstance(job, dict) else asdict(job)))
     return made
 
 

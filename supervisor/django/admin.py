@@ -22,6 +22,7 @@ from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
 from django.db.models import Model, Q, QuerySet, TextField
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Left
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
@@ -40,6 +41,7 @@ from supervisor.control.jobs import COMMANDS
 from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
 from supervisor.control.story import tell
 from supervisor.db.queries import operator, status
+from supervisor.db.schema import job_columns
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import queue_alias, queue_connection
@@ -164,7 +166,7 @@ class JobListFilter(admin.ListFilter):
 class JobAdmin(QueueAdminBase):
     """The jobs, the latest first."""
 
-    list_display = ("id", "kind_", "queue_", "status", "tries", "run_at", "error")
+    list_display = ("id", "kind_", "queue_", "status", "tries", "run_at", "more", "error")
     list_display_links = ("id", "kind_")
     list_filter = (JobListFilter,)
     search_fields = ("kind",)
@@ -174,7 +176,14 @@ class JobAdmin(QueueAdminBase):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
-        return super().get_queryset(request).defer("payload", "headers")
+        added = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
+        return super().get_queryset(request).defer("payload", "headers").annotate(**added)
+
+    @admin.display(description="more")
+    def more(self, job: Job) -> str:
+        """The columns that the model has no fields for."""
+        shown = job_columns.shown(vars(job))
+        return clean("; ".join(f"{name.replace('_', ' ')}: {', '.join(texts)}" for name, texts in shown.items()))
 
     @admin.display(description="kind")
     def kind_(self, job: Job) -> str:
@@ -243,7 +252,8 @@ class JobAdmin(QueueAdminBase):
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """What is shown of one job."""
         shown = [field.name for field in Job._meta.fields if field.name not in ("payload", "headers", "last_error")]
-        return [name for name in shown if getattr(obj, name, None) not in (None, "")] + ["payload_", "headers_"]
+        more = ["more"] if obj is not None and self.more(obj) else []
+        return [name for name in shown if getattr(obj, name, None) not in (None, "")] + [*more, "payload_", "headers_"]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """All fields are read-only."""

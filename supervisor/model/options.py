@@ -100,6 +100,11 @@ class Option(NamedTuple):
     keyword: str | None = None
     flag: str | None = None
 
+    @property
+    def in_a_shell(self) -> str:
+        """The option as it is typed."""
+        return f"--{self.flag or self.name.replace('_', '-')}"
+
 
 def _whole(least: int, most: int) -> OptionType:
     return OptionType("int", lambda name, value: check_int(name, value, least, most), (least, most))

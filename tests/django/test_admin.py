@@ -142,3 +142,11 @@ def test_no_job_that_sql_accepts_breaks_a_page(browser: Any, db: Database) -> No
             for job, part in jobs.items():
                 assert part in admin.get(f"/admin/supervisor/job/{job}/change/").content.decode()
     assert told(admin, "job/", action="cancel", _selected_action=list(jobs)) == [f"Cancelled: {len(jobs)}"]
+
+
+def test_columns_that_the_model_lacks_are_shown(browser: Any, db: Database) -> None:
+    job = enqueue(connection, "mail.welcome", fair_key=EVIL, fair_weight=3).id
+    reader = browser("view_job")
+    for page in ("", f"{job}/change/"):
+        text = reader.get(f"/admin/supervisor/job/{page}").content.decode()
+        assert html.escape(f"fair key: {EVIL}; fair weight: 3") in text

@@ -29,3 +29,10 @@ def test_a_kind_that_nobody_has_a_handler_for_is_told(
     assert "enqueued" in told.out
     assert "no running service has a handler for mail.sned. Did you mean mail.send?" in " ".join(told.err.split())
     assert cli("enqueue", "mail.send", "--in", "1h").err == ""
+
+
+def test_the_list_and_the_job_show_its_fair_key(db: Database, tmp_path: Path) -> None:
+    cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
+    cli("enqueue", "mail.send", "--fair-key", "acme")
+    assert "fair key: acme" in cli("jobs", "list").out
+    assert "fair key acme" in " ".join(cli("jobs", "show", "1").out.split())

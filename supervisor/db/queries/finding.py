@@ -43,6 +43,7 @@ class JobRow:
     last_error: str | None
     waits_for: str | None = None
     """What a queued job waits for: a gate, a need, or the kind of a step. None: it may run when it is due."""
+    fair_key: str | None = None
 
 
 class Look(NamedTuple):

@@ -12,7 +12,7 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        case when %(most)s::integer is null or pg_column_size(payload) <= %(most)s::integer then payload end as payload,
        case when %(most)s::integer is null or pg_column_size(headers) <= %(most)s::integer then headers end as headers,
        pg_column_size(payload) as payload_bytes, pg_column_size(headers) as headers_bytes,
-       waits_for, ordering_key, concurrency_key, rate_key, fair_key, fair_weight, progress, progress_note, progress_at,
+       waits_for, ordering_key, concurrency_key, rate_key {added_columns}, progress, progress_note, progress_at,
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
        (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by

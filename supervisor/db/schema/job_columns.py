@@ -3,7 +3,7 @@
     job --done--> history          job --dead, cancelled--> dead_letter          dead_letter --retry--> job
 
 A new column needs its name in ADDED, a migration that adds it to these three tables, and the code that uses it. It then
-moves with the job, and the view `jobs` shows it.
+moves with the job, and the view `jobs` and each page of a job show it. Lists show it if JobRow has it.
 
 The SQL has the lists as placeholders. `{g.job_record}` is the same list with `g.` before each name:
 
@@ -17,7 +17,8 @@ Elsewhere: lists of options (option_lists.py); the functions that move rows (fun
 060_settle.sql, 080_operate.sql); the view (functions/015_jobs.sql).
 """
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 _FIRST: Final = (
     "id", "run_at", "started_at", "created_at", "claims", "attempts", "max_attempts", "crashes", "max_crashes",
@@ -40,6 +41,12 @@ _AS_HISTORY: Final = {
     "errors": "nullif(j.errors, '[]')",
 }
 """Columns that history does not copy as they are. `p_keep` is a parameter of each function that ends jobs."""
+
+
+def shown(row: Mapping[str, Any]) -> dict[str, list[str]]:
+    """The texts to show for each column of ADDED that has a value in *row*. An array has one for each element."""
+    values = {name: row[name] for name in ADDED if row.get(name) is not None}
+    return {name: [*map(str, value)] if isinstance(value, list) else [str(value)] for name, value in values.items()}
 
 
 def placeholder(name: str, row: str | None) -> str | None:
