@@ -26,6 +26,8 @@ _FIRST: Final = (
 )  # fmt: skip
 ADDED: tuple[str, ...] = ("fair_key", "fair_weight")
 """Columns that were added after release 0.1.0. Append new ones at the end."""
+AS_STORED: Final[Mapping[str, str]] = {}
+"""The SQL for options of ADDED that are not stored as they are given. `%s` stands for the value."""
 _NEW: Final = (
     "kind", "payload", "queue", "priority", "created_at", "max_attempts", "max_crashes", "timeout", "headers",
 )  # fmt: skip

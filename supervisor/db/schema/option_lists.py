@@ -39,6 +39,8 @@ def _item(option: Option, form: str, value: str) -> str | None:
     match form:
         case "names":
             return value
+        case "stored":  # in its column
+            return job_columns.AS_STORED.get(name, "%s") % value
         case "texts":
             return f"'{name}'"
         case "signature":  # of enqueue

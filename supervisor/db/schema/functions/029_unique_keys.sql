@@ -74,7 +74,7 @@ begin
         if v_other is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
             insert into {schema}.job (id, run_at, unique_key, gated, {new_columns}, {kept_names})
-            values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.kept_names})
+            values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.kept_stored})
             on conflict (unique_key) where unique_key is not null do nothing;
             if found then
                 if not v_held and current_setting('transaction_isolation') <> 'read committed' then
@@ -167,7 +167,7 @@ begin
                set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
                    max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null,
-                   ({kept_names}) = row({p.kept_names}), gated = nullif(p_gated, false),
+                   ({kept_names}) = row({p.kept_stored}), gated = nullif(p_gated, false),
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
                    unique_key = case when v_row_holds then p.unique_key end
              where j.id = v_other;

@@ -127,7 +127,7 @@ begin
         end if;
         insert into {schema}.job as j (run_at, gated, {new_columns}, {kept_names})
         values (case when v_gated then {schema}.parked_at() else coalesce(v_place, p.run_at) end, nullif(v_gated, false),
-                {p.new_columns}, {p.kept_names})
+                {p.new_columns}, {p.kept_stored})
         returning j.id, true into id, created;
         if v_gated then
             perform {schema}.add_gated(id, v_gate, p.after, p.after_failed);
@@ -305,7 +305,7 @@ begin
     inserted as (
         insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
         select p.id, case when p.gated then {schema}.parked_at() else coalesce(v_places[p.ord], p.run_at) end, nullif(p.gated, false),
-               {p.new_columns}, {p.kept_names}
+               {p.new_columns}, {p.kept_stored}
           from plain p)
     select p.ord, p.id, true from plain p;
     select coalesce(array_agg(w.queue), '{}'), coalesce(array_agg(w.priority), '{}'), coalesce(array_agg(w.at), '{}')
