@@ -28,8 +28,7 @@ install "$extras" --requirement "$work/tools.txt" \
     asyncpg==0.30.0 django flask==2.2.5 flask-sqlalchemy==3.1.1 sqlalchemy==2.0.36 sqlmodel==0.0.22
 "$work/venv/bin/python" scripts/smoke.py
 run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
-# Older releases of typer write the name of a missing argument in capitals, which one test of bad input reads.
-run_tests "$@" -k "not bad_input_is_refused_before" \
+run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \

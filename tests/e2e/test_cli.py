@@ -187,13 +187,18 @@ def test_unique_key_says_which_job_stands(cli: Cli) -> None:
         (["t.noop", "--rate-key", "r", "--rate-limit", "9", "--rate-period", "soon"], "--rate-period"),
         (["t.noop", "--unique-key", "u", "--unique-state", "gone"], "unique_states"),
         (["t.noop", "--after", "0"], "after"),
-        ([], "kind"),
     ],
     ids=lambda value: value if isinstance(value, str) else None,
 )
 def test_bad_input_is_refused_before_the_database_is_asked(bare: Cli, words: list[str], named: str) -> None:
     away = "postgresql://127.0.0.1:1/none"
     bare("enqueue", *words, SUPERVISOR_DATABASE_URL=away).refused(exit_codes.USAGE, named)
+
+
+def test_a_missing_kind_is_named(bare: Cli) -> None:
+    said = bare("enqueue", SUPERVISOR_DATABASE_URL="postgresql://127.0.0.1:1/none")
+    said.refused(exit_codes.USAGE, "Missing argument")
+    assert "kind" in said.err.lower()  # older releases of typer write it in capitals
 
 
 def test_a_parent_that_never_was_is_named(cli: Cli, db: Database) -> None:

@@ -138,7 +138,7 @@ def test_jobs_are_counted_and_a_transaction_is_exactly_once(conn: psycopg.Connec
             mail.enqueue(conn)
 
     def rows() -> Any:
-        return conn.execute("select id from business").fetchall()
+        return conn.execute("select id from business order by id").fetchall()
 
     assert survives(conn, enqueues.new_job(outside=False), state=rows) == [
         "before the commit of the transaction 'reserve'",
@@ -191,14 +191,14 @@ async def test_branches(shop: Database, bank: Bank, is_async: bool) -> None:
             sync,
             branches.new_job(),
             reset=bank.charges.clear,
-            state=lambda: (bank.count, sync.execute("select id from business").fetchall()),
+            state=lambda: (bank.count, sync.execute("select id from business order by id").fetchall()),
         )
         assert len(deaths) == 12
         return
     async with await shop.aconnect(autocommit=False) as conn:
 
         async def rows() -> Any:
-            return bank.count, await (await conn.execute("select id from business")).fetchall()
+            return bank.count, await (await conn.execute("select id from business order by id")).fetchall()
 
         deaths = await survives(conn, branches.new_job(), reset=bank.charges.clear, state=rows)
         assert len(deaths) == 12

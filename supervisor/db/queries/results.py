@@ -55,7 +55,7 @@ _MOST: Final = 1000
 _PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
 
 
-class Look(NamedTuple):
+class JobSeen(NamedTuple):
     """A row of await_results."""
 
     id: int
@@ -78,7 +78,7 @@ class AwaitedJob:
         self.value: Any = None
         self.error: SupervisorError | None = None
 
-    def learn(self, look: Look) -> bool:
+    def learn(self, look: JobSeen) -> bool:
         """Note what a query has found. Return whether the job has ended."""
         match look.status:
             case "queued" | "running":
@@ -118,10 +118,10 @@ def _parameters(waiter: str | None, ids: Sequence[int]) -> dict[str, object]:
     return {"waiter": waiter, "ids": numbers(ids), "for_s": REGISTERED_S}
 
 
-async def _ask(conn: AsyncConnection, schema: str, waiter: str, ids: Sequence[int]) -> list[Look]:
+async def _ask(conn: AsyncConnection, schema: str, waiter: str, ids: Sequence[int]) -> list[JobSeen]:
     async with AsyncCursor(conn, row_factory=tuple_row) as cur:
         await cur.execute(statement("await_results", schema), _parameters(waiter, ids), prepare=False, binary=True)
-        return [Look(*row) for row in await cur.fetchall()]
+        return [JobSeen(*row) for row in await cur.fetchall()]
 
 
 def _forget(schema: str, waiter: str, ids: Sequence[int]) -> tuple[bytes, dict[str, object]]:
@@ -140,7 +140,7 @@ class _Pace:
         self._timeout = timeout
         self._busy_s = _BUSY_S[0]
 
-    def pause(self, look: Look) -> float:
+    def pause(self, look: JobSeen) -> float:
         """Return the seconds to wait. Raise TimeoutError if the caller's time is up."""
         left = self._until - time.monotonic()
         if left <= 0:
@@ -164,7 +164,7 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
         yield Listen(waiter)
         while True:
             [row] = yield from ask(schema, "await_results", **_parameters(waiter, [job_id]))
-            look = Look(*row)
+            look = JobSeen(*row)
             if waited.learn(look):
                 break
             yield AwaitNotification(pace.pause(look))
@@ -334,7 +334,7 @@ class Hub:
     def _heard(self, payload: str) -> None:
         self._wanted.update(int(word) for word in payload.split(",") if word.isdigit())
 
-    def _learn(self, look: Look) -> bool:
+    def _learn(self, look: JobSeen) -> bool:
         """Pass what a query has found to the callers that wait for the job. Return whether the job has ended."""
         ended = False
         for one in list(self._waiting.get(look.id, ())):
