@@ -35,7 +35,7 @@ def manager(db: Database, open_dir: Path) -> Iterator[Manager]:
     with systemd.running(open_dir) as made:
         (made.units / FILE).write_text(unit)
         edit(made, f"StandardOutput=append:{log}", "Environment=SUPERVISOR_PROCESSES=1 SUPERVISOR_HEALTH_PORT=off")
-        edit(made, "Environment=SUPERVISOR_HANDLERS=tests.support.systemd_handlers")
+        edit(made, "Environment=SUPERVISOR_HANDLERS=tests.deploy.systemd_handlers")
         yield made
     print(log.read_text())
 

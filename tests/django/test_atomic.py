@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 
 from supervisor.testing import drain
-from tests.support import atomic_handlers
+from tests.django import atomic_handlers
 from tests.support.database import Database
 
 WRITTEN: Final = "select model from django_content_type where app_label in ('atomic', 'elsewhere') order by 1"
@@ -28,7 +28,7 @@ def test_a_block_commits_with_its_job_or_is_refused(site: Any, db: Database, ser
     causes = {atomic_handlers.write.enqueue(site, **payload).id: cause for payload, cause in REFUSED}
     service(
         processes=1,
-        handlers="supervisor.django.handlers,tests.support.atomic_handlers",
+        handlers="supervisor.django.handlers,tests.django.atomic_handlers",
         env={"DJANGO_SETTINGS_MODULE": "tests.support.project.strict"},
     )
     db.wait_for("select count(*) from supervisor.job", 0, 30)
@@ -58,7 +58,7 @@ def test_a_step_may_not_write_in_a_block_around_it(site: Any, db: Database, serv
     if served:
         service(
             processes=1,
-            handlers="supervisor.django.handlers,tests.support.atomic_handlers",
+            handlers="supervisor.django.handlers,tests.django.atomic_handlers",
             env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
         )
         db.wait_for("select count(*) from supervisor.job", 0, 60)

@@ -11,7 +11,7 @@ from tests.support.service import Service
 def test_a_job_by_name_is_as_the_running_service_declares_it(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
-    service(processes=1, handlers="tests.support.mail_handlers")
+    service(processes=1, handlers="tests.e2e.mail_handlers")
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     found = cli("enqueue", "mail.send", "--json").document
     assert found["queue"] == "mail"
@@ -24,7 +24,7 @@ def test_a_kind_that_nobody_has_a_handler_for_is_told(
 ) -> None:
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     assert cli("enqueue", "mail.sned", "--in", "1h").err == ""  # no service runs, so no kinds are known
-    service(processes=1, handlers="tests.support.mail_handlers")
+    service(processes=1, handlers="tests.e2e.mail_handlers")
     told = cli("enqueue", "mail.sned", "--in", "1h")
     assert "enqueued" in told.out
     assert "no running service has a handler for mail.sned. Did you mean mail.send?" in " ".join(told.err.split())

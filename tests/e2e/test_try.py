@@ -13,7 +13,7 @@ from tests.support.database import Database
 from tests.support.service import ROOT, Service
 from tests.support.terminal import CTRL_C, Terminal
 
-HANDLERS: Final = "tests.support.tried_handlers"
+HANDLERS: Final = "tests.e2e.tried_handlers"
 
 
 @pytest.fixture

@@ -22,12 +22,12 @@ import pytest
 from supervisor import enqueue_many
 from supervisor import signal as send_signal
 from supervisor.model.new_job import NewJob
+from tests.faults.survivor_handlers import TABLES
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.service import Service
 from tests.support.sizes import FULL
-from tests.support.survivor_handlers import TABLES
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -53,7 +53,7 @@ def start(service: Start, die_at_effect: int, **env: str) -> Service:
     if not FULL:
         env["DIE_AT_EFFECT"] = str(die_at_effect)
     return service(
-        handlers="tests.support.survivor_handlers", processes=WORKERS, concurrency=10, restart_budget=10_000,
+        handlers="tests.faults.survivor_handlers", processes=WORKERS, concurrency=10, restart_budget=10_000,
         retry_base_s=0.01, keep_payload=True, env=env,
     )  # fmt: skip
 

@@ -16,7 +16,7 @@ def test_jobs_come_together_and_end_on_their_own(db: Database, service: Callable
         for number in range(COUNT)
     ]
     ids = enqueue_all(db, [{**job, "max_attempts": 1} for job in jobs])
-    one = service(processes=1, concurrency=2, handlers="tests.support.batch_handlers")
+    one = service(processes=1, concurrency=2, handlers="tests.process.batch_handlers")
     db.wait_for(f"select count(*)::int from {db.schema}.history", 2 * (COUNT - 3))
     db.wait_for(f"select count(*)::int from {db.schema}.dead_letter", 6)
 

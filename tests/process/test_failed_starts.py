@@ -27,7 +27,7 @@ LIMITS = {PATIENCE: json.dumps({f"{_LIMITS}.LOG_S": SLOW_S, f"{_LIMITS}.START_S"
 def test_a_service_whose_workers_all_die_at_birth_ends_and_says_why(db: Database) -> None:
     """It forks only a few workers, with pauses, before it gives up."""
     longest_s = None if FULL else 1  # of a pause; None is the default
-    stillborn = "tests.support.stillborn_handlers"
+    stillborn = "tests.process.stillborn_handlers"
     with Service(db, processes=4, handlers=stillborn, restart_backoff_cap_s=longest_s) as one:
         assert one.wait_exit(90) == exit_codes.SOFTWARE
         assert len(one.events("worker.started")) <= 4 + 8
@@ -42,7 +42,7 @@ def test_a_service_whose_workers_all_die_at_birth_ends_and_says_why(db: Database
 def test_all_slots_are_filled_as_soon_as_one_worker_lives(db: Database, service: Start, tmp_path: Path) -> None:
     """A service that has had workers keeps trying. When one starts, the others skip the rest of their pauses."""
     ends = tmp_path / "ends"
-    one = service(processes=3, handlers="tests.support.stillborn_handlers", env={"STILLBORN": str(ends)})
+    one = service(processes=3, handlers="tests.process.stillborn_handlers", env={"STILLBORN": str(ends)})
     ends.touch()
     enqueue(db, "s.noop", count=3)
     for pid in one.wait_workers(3):
@@ -74,7 +74,7 @@ def test_a_worker_whose_session_never_opens_is_replaced(db: Database, service: S
 def test_handlers_that_hang_while_they_are_imported_are_told_of(db: Database) -> None:
     """Nothing can be forked meanwhile; a stop is heard all the same."""
     env = {"STILLBORN": "import", **LIMITS}
-    with Service(db, processes=2, handlers="tests.support.stillborn_handlers", env=env) as one:
+    with Service(db, processes=2, handlers="tests.process.stillborn_handlers", env=env) as one:
         slow = one.wait_event("fork_server.slow", 60)
         assert "SUPERVISOR_HANDLERS" in slow["reason"]
         assert one.stop() == exit_codes.OK

@@ -11,7 +11,7 @@ from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
-HANDLERS = "tests.support.hook_handlers"
+HANDLERS = "tests.process.hook_handlers"
 
 
 def test_hooks_run_in_each_worker_around_each_run_and_at_the_stop(

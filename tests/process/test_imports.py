@@ -25,7 +25,7 @@ from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
-HANDLERS = "tests.support.opening_handlers"
+HANDLERS = "tests.process.opening_handlers"
 Start = Callable[..., Service]
 
 
@@ -76,7 +76,7 @@ def test_jobs_get_their_own_answers_from_a_pool_that_the_import_opened(db: Datab
     [said] = one.events("handlers.not_shared")
     [line] = said["open"]
     assert re.match(
-        r"tests\.support\.opening_handlers\.pool \(ConnectionPool, /.*/opening_handlers\.py:\d+\): ", line
+        r"tests\.process\.opening_handlers\.pool \(ConnectionPool, /.*/opening_handlers\.py:\d+\): ", line
     ), line
     assert "4 x " in line
     assert "connection to" in line

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from supervisor import enqueue
+from tests.process.engine_handlers import TABLES
 from tests.process.shared import shares_service
 from tests.support.database import Database
-from tests.support.engine_handlers import TABLES
 from tests.support.waiting import wait_until
 
 pytestmark = shares_service
@@ -22,7 +22,7 @@ RECEIPTS = "select id from receipt order by id"
 def run(db: Database, service: Any) -> Run:
     """Runs a job to its end, and returns its id, its status and its last error."""
     db.execute(TABLES)
-    service(processes=1, handlers="tests.support.engine_handlers")
+    service(processes=1, handlers="tests.process.engine_handlers")
 
     def to_its_end(kind: str, **payload: object) -> Any:
         with db.connect() as conn:

@@ -29,7 +29,7 @@ def test_data_loaded_at_import_does_not_count_and_a_leak_does(db: Database, serv
     at birth though it is far beyond the limit then. No job is lost or run twice; the tree's memory stays flat."""
     ids = enqueue(db, "t.leak", count=LEAKING)
     one = service(
-        handlers="tests.support.fat_handlers",
+        handlers="tests.process.fat_handlers",
         processes=2, concurrency=CONCURRENCY, prefetch=2, max_rss_mb=MAX_RSS_MB, lease_s=5,
     )  # fmt: skip
     most_mb = 0.0

@@ -215,7 +215,7 @@ def test_a_malformed_address_is_refused_without_its_password(case: str, db: Data
 def test_what_handlers_say_of_the_address_hides_its_password(db: Database, service: Start) -> None:
     """B41: in their log lines, in uncaught errors, and in the errors that the database keeps and every view
     shows: drivers quote addresses."""
-    one = service(handlers="tests.support.leaky_handlers", processes=1, env={"LEAKED_ADDRESS": db.conninfo})
+    one = service(handlers="tests.process.leaky_handlers", processes=1, env={"LEAKED_ADDRESS": db.conninfo})
     enqueue(db, "k.logs")
     for kind in ("k.raises", "k.cancels", "k.driver"):
         enqueue(db, kind, max_attempts=1)
@@ -236,7 +236,7 @@ def test_what_handlers_say_of_the_address_hides_its_password(db: Database, servi
 def test_handlers_that_do_not_import_hide_the_password_they_quote(db: Database) -> None:
     """B41: the traceback is shown as it must be, the address in it without its password."""
     address = {"LEAKED_ADDRESS": db.conninfo}
-    with Service(db, handlers="tests.support.leaky_import", processes=1, env=address) as one:
+    with Service(db, handlers="tests.process.leaky_import", processes=1, env=address) as one:
         assert one.wait_exit(20) == exit_codes.CONFIG
         said = list(everything_said(one))
         assert any("cannot reach" in line for line in said)

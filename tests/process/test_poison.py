@@ -14,10 +14,10 @@ from typing import Any, Final
 import pytest
 
 from supervisor.runtime import exit_codes
+from tests.process.poison_handlers import MODULES
 from tests.support import proc, warm, without_linux
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
-from tests.support.poison_handlers import MODULES
 from tests.support.service import Service
 from tests.support.sizes import within
 from tests.support.waiting import wait_until

@@ -13,7 +13,7 @@ KINDS = ("c.done", "c.done_sync", "c.result", "c.fail", "c.transaction", "c.tran
 
 
 def test_what_a_run_says_it_cost_is_owed_by_its_key(db: Database, service: Callable[..., Service]) -> None:
-    service(processes=1, handlers="tests.support.cost_handlers")
+    service(processes=1, handlers="tests.process.cost_handlers")
     conn = db.connect()
     enqueue(conn, "c.done", {"cost": 5})  # it has no key, so there is nothing to count
     for kind in KINDS:

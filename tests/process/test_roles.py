@@ -31,7 +31,7 @@ ARGUMENTS: Final[dict[str, dict[str, object]]] = {
     "t.fail": {"times": 1},
     "t.snooze": {"after": 0.1, "until": time.time() + 1},
 }
-BULK: Final = "tests.support.bulk_handlers"
+BULK: Final = "tests.process.bulk_handlers"
 
 
 def run(address: str, *words: str) -> subprocess.CompletedProcess[str]:

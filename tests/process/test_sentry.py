@@ -20,7 +20,7 @@ def test_each_failed_attempt_is_one_event_with_its_job(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     events = tmp_path / "events"
-    one = service(processes=1, handlers="tests.support.sentry_handlers", env={"SENTRY_EVENTS": str(events)})
+    one = service(processes=1, handlers="tests.process.sentry_handlers", env={"SENTRY_EVENTS": str(events)})
     jobs = {
         (kind, how): enqueue(db, kind, {"how": how}, queue="mail")[0] for how in ENDS for kind in ("y.async", "y.plain")
     }
@@ -72,7 +72,7 @@ def test_variables_reach_sentry_only_from_the_frames_of_handlers_and_never_with_
 ) -> None:
     events = tmp_path / "events"
     keys = {"SUPERVISOR_PAYLOAD_KEYS": KEY} if encrypted else {}
-    one = service(processes=1, handlers="tests.support.sentry_handlers", env={"SENTRY_EVENTS": str(events), **keys})
+    one = service(processes=1, handlers="tests.process.sentry_handlers", env={"SENTRY_EVENTS": str(events), **keys})
     for payload in ({"card": "4711-card"}, {"card": "x", "times": "4711-card"}):
         enqueue(db, "y.secret", json.loads(Keyring(KEY).seal(json.dumps(payload))) if encrypted else payload)
     db.wait_for(f"select count(*)::int from {db.schema}.dead_letter", 2)
@@ -83,7 +83,7 @@ def test_variables_reach_sentry_only_from_the_frames_of_handlers_and_never_with_
     stacks = [one for event in told for one in (event.get("exception") or event["threads"])["values"]]
     frames = [frame for one in stacks for frame in one["stacktrace"]["frames"]]
     with_secret = {frame["module"] for frame in frames if "4711-card" in json.dumps(frame)}
-    assert with_secret == (set() if encrypted else {"tests.support.sentry_handlers"})
+    assert with_secret == (set() if encrypted else {"tests.process.sentry_handlers"})
     assert ("4711-card" in events.read_text()) is not encrypted
 
 
@@ -91,7 +91,7 @@ def test_each_run_is_a_span_in_the_trace_of_its_producer_or_in_its_own(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     events = tmp_path / "events"
-    one = service(processes=1, handlers="tests.support.sentry_handlers", env={"SENTRY_EVENTS": str(events)})
+    one = service(processes=1, handlers="tests.process.sentry_handlers", env={"SENTRY_EVENTS": str(events)})
     enqueue(db, "y.producer", count=2)
     db.wait_for(f"select count(*)::int from {db.schema}.job where run_at > now() + interval '1 minute'", 4)
     assert one.stop() == 0

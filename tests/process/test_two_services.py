@@ -9,7 +9,7 @@ from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service
 
 Start = Callable[..., Service]
-ONE, OTHER = "tests.support.handlers", "tests.support.other_handlers"
+ONE, OTHER = "tests.support.handlers", "tests.process.other_handlers"
 
 
 def both(service: Start, processes: int = 1, **settings: object) -> tuple[Service, Service]:

@@ -31,7 +31,7 @@ DID = ("thought 0", "weighed", "expert", "thought 1", "asked", "refunded", "thou
 def test_an_agent_goes_on_where_its_process_died(db: Database, service: Callable[..., Service]) -> None:
     """It is killed in each of its calls. Its approval takes no worker, and comes as a signal."""
     quick = {"processes": 1, "retry_base_s": 0.01, "restart_backoff_s": 0}
-    running = service(handlers="tests.support.agent_handlers", **quick)
+    running = service(handlers="tests.testing.agent_handlers", **quick)
     conn = db.connect()
     for die in ("", *DID):
         job = enqueue(conn, "a.clerk", {"die": die})
@@ -45,7 +45,7 @@ def test_an_agent_goes_on_where_its_process_died(db: Database, service: Callable
 
 
 def test_a_plain_handler_is_told_what_it_needs(db: Database) -> None:
-    import tests.support.agent_handlers  # noqa: F401
+    import tests.testing.agent_handlers  # noqa: F401
 
     with db.connect(autocommit=False) as conn:
         enqueue(conn, "a.plain")

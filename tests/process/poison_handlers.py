@@ -20,7 +20,7 @@ from supervisor import Job, handler, outlive
 from supervisor.runtime.platform import marks
 from tests.support.handlers import record
 
-MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.support.poison_handlers"
+MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.process.poison_handlers"
 
 _kept: list[Any] = []
 
