@@ -28,6 +28,7 @@ from bench import (
     suite,
     sustained,
     sync,
+    tags,
 )
 from bench.chart import draw
 from bench.report import Bench, as_dict
@@ -40,6 +41,7 @@ BENCHES: dict[str, Bench] = {
     "pinned": pinned,
     "backlog": backlog,
     "history": history,
+    "tags": tags,
     "lanes": lanes,
     "blocked": blocked,
     "paused": paused,

@@ -20,6 +20,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedD
 from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import check_seconds
+from supervisor.model.options import check_tags
 from supervisor.model.payload import check_key, check_name, check_text, encode_value
 from supervisor.runtime.durations import seconds
 
@@ -95,6 +96,10 @@ class JobFilter(TypedDict, total=False):
     queue: Annotated[str | None, Condition("Only jobs of this queue.", check_name)]
     kind: Annotated[str | None, Condition("Only jobs of this kind.", check_name)]
     key: Annotated[str | None, Condition("Only jobs with this unique, ordering, concurrency or rate key.", check_key)]
+    tags: Annotated[
+        str | Iterable[str] | None,
+        Condition("Only jobs with this tag, or with all of several.", check_tags, "TAG", many=True, address="tag"),
+    ]
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
     ]

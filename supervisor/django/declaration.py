@@ -3,7 +3,7 @@
 The names are those of `@handler` and of an enqueue. Queue, priority and time have Django's own names: queue_name,
 priority, run_after.
 
-    OPTIONS of the backend  <  @task(...)  <  task.using(...)        each overrides those to its left
+    OPTIONS of the backend  <  @task(...)  <  task.using(...)        each overrides those to its left; tags add up
 
 `task` does what Django's own decorator does, and takes these options with each release of Django and each backend.
 Other backends ignore them, so test settings may name the immediate or the dummy one.
@@ -35,7 +35,7 @@ from typing import (
 
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
-from supervisor.model.options import OPTIONS, DeclaredOptions, Where
+from supervisor.model.options import OPTIONS, DeclaredOptions, Where, overridden
 
 if TYPE_CHECKING:
     from supervisor.model.backoff import Backoff, BackoffFunction
@@ -126,7 +126,7 @@ class Task(Plain[P, R]):
         check_names(options, FOR_JOBS, "using()")
         given = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         chosen: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
-        return replace(self, options={**self.options, **options}, **chosen)
+        return replace(self, options=overridden(self.options, options), **chosen)
 
     def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""
@@ -237,4 +237,4 @@ def options_of(task: interface.Task[..., Any]) -> dict[str, Any]:
     """The options of *task*, with those of its backend and the defaults."""
     backend = task.get_backend()
     of_all = backend.options if issubclass(backend.task_class, Task) else {}  # other backends have other options
-    return {**DEFAULTS, **of_all, **getattr(task, "options", {})}
+    return overridden({**DEFAULTS, **of_all}, getattr(task, "options", {}))

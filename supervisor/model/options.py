@@ -14,11 +14,11 @@ job (db/schema/job_columns.py); what the options do (docs/enqueue.md, docs/order
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from enum import Flag, auto
-from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, get_args
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeGuard, get_args
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import MAX_DELAY_S, Enqueued, Seconds, check_int, check_seconds, parents
@@ -35,6 +35,8 @@ MAX_TRIES: Final = 2**31 - 1  # the range of their columns
 MAX_TIMEOUT_S: Final = 366 * 86_400.0
 MAX_RATE: Final = 1_000_000  # of jobs; with a rate_cost the limit may be higher
 MIN_RATE_GAP_S: Final = 0.02
+MAX_TAGS: Final = 32
+MAX_TAG_CHARACTERS: Final = 100
 _LIVING: Final = ("queued", "running")
 
 
@@ -138,6 +140,26 @@ def _states(name: str, value: object) -> list[str]:
     return list(dict.fromkeys(listed))
 
 
+def check_tags(name: str, value: object) -> list[str]:
+    """Return the tags *value* as they are stored: sorted, and each once."""
+    if not _is_several(value):
+        raise InvalidJob(name, f'must be a list, tuple or set of texts, as in ["vip"], not {type(value).__name__}')
+    tags = sorted({check_name(name, tag, 4 * MAX_TAG_CHARACTERS) for tag in value})
+    if len(tags) > MAX_TAGS:
+        raise InvalidJob(name, f"are {len(tags)}, the limit is {MAX_TAGS} with those of the handler")
+    for tag in tags:
+        if len(tag) > MAX_TAG_CHARACTERS:
+            raise InvalidJob(name, f"must be 1 to {MAX_TAG_CHARACTERS} characters long each, not {len(tag)}")
+        if "," in tag:
+            raise InvalidJob(name, "must not hold a comma, which separates tags in filters: give each tag by itself")
+    return tags
+
+
+def _is_several(value: object) -> TypeGuard[Collection[object]]:
+    """An iterator is not, because options may be read more than once."""
+    return isinstance(value, Collection) and not isinstance(value, str | bytes | Mapping)
+
+
 _KEY: Final = OptionType("text", check_key)
 _OF_HANDLER: Final = " (default: the handler's)."
 
@@ -180,6 +202,7 @@ _TABLE: Final = (
     Option("fair_weight", _whole(1, 10), "How many turns the fair key gets while others get one (default: 1).",
            key="fair_key"),
     Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
+    Option("tags", OptionType("text[]", check_tags), "A label by which the job is found; repeatable.", flag="tag"),
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
@@ -220,14 +243,13 @@ def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, An
     ended = [state for state in made.get("unique_states", ()) if state not in _LIVING]
     if ended and "unique_for" not in made:
         raise InvalidJob("unique_for", f"must be given with {ended[0]!r} in unique_states: no key is held for ever")
-    if made.get("after") == []:
-        del made["after"]
     return made
 
 
 def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
     """Do the same as `check_more`, but do not check what must be given together: the rest may be given elsewhere."""
     made = {name: OPTIONS[name].type.check(name, value) for name, value in given.items() if value is not None}
+    made = {name: value for name, value in made.items() if value != []}  # no parents, no tags
     if "rate_cost" in made:
         if "rate_limit" in made and made["rate_cost"] > made["rate_limit"]:
             raise InvalidJob("rate_cost", f"must be at most {made['rate_limit']}, the rate_limit")
@@ -240,9 +262,18 @@ def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
     return made
 
 
+def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options *earlier* with *later* in their place. Only tags add up; bad ones stay, to be refused."""
+    made = {**earlier, **later}
+    if (first := earlier.get("tags")) is not None and "tags" in later:
+        second = () if later["tags"] is None else later["tags"]
+        made["tags"] = first if not _is_several(first) else (*first, *second) if _is_several(second) else second
+    return made
+
+
 def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options of a job: those *chosen* for it, and those of its handler's *own* whose key it has."""
-    made = {**own, **chosen}
+    made = overridden(own, chosen)
     return {
         name: value
         for name, value in made.items()
@@ -266,6 +297,7 @@ class DeclaredOptions(TypedDict, total=False):
     rate_cost: int | None
     fair_key: str | None
     fair_weight: int | None
+    tags: Collection[str] | None
 
 
 class ScheduledOptions(DeclaredOptions, total=False):
@@ -294,6 +326,8 @@ class JobOptions(ScheduledOptions, total=False):
         max_crashes: 0 or more. With 0 the job never starts again after a crash that it may have caused.
         timeout: Seconds or a timedelta.
         headers: A mapping that is stored beside the payload.
+        tags: Labels by which lists and commands find the job. It has those of its handler too: up to 32 together, each
+            of 1 to 100 characters without a comma.
         unique_states: The states in which a job holds its unique_key: of queued, running, done, dead and cancelled. The
             default is the first two, and with unique_for the first three.
         unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
@@ -365,3 +399,4 @@ class JobFields:
     rate_cost: int | None = None
     fair_key: str | None = None
     fair_weight: int | None = None
+    tags: Collection[str] | None = None

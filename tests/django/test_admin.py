@@ -150,3 +150,11 @@ def test_columns_that_the_model_lacks_are_shown(browser: Any, db: Database) -> N
     for page in ("", f"{job}/change/"):
         text = reader.get(f"/admin/supervisor/job/{page}").content.decode()
         assert html.escape(f"fair key: {EVIL}; fair weight: 3") in text
+
+
+def test_jobs_are_found_by_their_tags(browser: Any, db: Database) -> None:
+    enqueue(connection, "mail.welcome", tags=["vip", "eu"])
+    enqueue(connection, "mail.other", tags=["eu"])
+    text = browser("view_job").get("/admin/supervisor/job/?tags=vip,eu").content.decode()
+    assert "tags: eu, vip" in text
+    assert "mail.other" not in text

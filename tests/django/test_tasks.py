@@ -43,6 +43,14 @@ def test_a_task_exists_exactly_when_the_transaction_commits(django_conn: Any, sh
     ]
 
 
+def test_the_tags_of_a_task_and_of_using_add_up(django_conn: Any, shop: Database) -> None:
+    tagged = task(tags=["sums"])(add.func)
+    tagged.using(tags=["vip"]).using(tags={"eu", "vip"}).enqueue(1)
+    assert shop.rows("select tags from supervisor.jobs") == [(["eu", "sums", "vip"],)]
+    with pytest.raises(interface.InvalidTask, match="tags: must be a list"):
+        tagged.using(tags="vip")
+
+
 def test_settings_of_a_task_become_those_of_its_job(django_conn: Any, shop: Database) -> None:
     later = timezone.now() + timedelta(hours=1)
     first = add.using(priority=7, queue_name="sums", run_after=later, unique_key="one").enqueue(1)

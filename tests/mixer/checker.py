@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import TypeVar
 
 from tests.mixer.commands import NARROW
+from tests.mixer.handlers import DECLARED
 from tests.mixer.ledger import Claim, Ledger
 from tests.mixer.producer import KEYS, Asked
 
@@ -63,7 +64,7 @@ class Checker:
         return [f"{rule}: {case}" for rule, case in cases if case], Counter(rule for rule, _ in cases)
 
     def ends(self) -> Cases:
-        """Each job has ended once, for a reason that it has given, and has written once if it is done."""
+        """Each job has ended once, with its tags and for a reason that it has given. If done, it has written once."""
         times = Counter(end.job for end in self._ledger.ends)
         for one in self._asked:
             if one.id is not None:
@@ -87,6 +88,8 @@ class Checker:
             writes = end.status == "done" and act == "write" and one.kind != "mix.batch"
             right = reasons.get(end.reason, False) and end.attempts <= end.max_attempts and end.written == writes
             yield _unless(right, end, "is no end for", one)
+            tags = sorted({*one.options.get("tags", ()), *DECLARED[one.kind].get("tags", ())})
+            yield _unless(end.tags == (tags or None), end, "has other tags than", one)
 
     def keys(self) -> Cases:
         """Each claim has the keys of its job. A unique key may be held in another table, or by a successor."""

@@ -27,8 +27,8 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
-    "mix.batch": {"batch": 5},
-    "mix.steps": {},
+    "mix.batch": {"batch": 5, "tags": ("mixed", "batch")},
+    "mix.steps": {"tags": ("steps",)},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
 }  # fmt: skip

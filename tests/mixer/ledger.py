@@ -59,6 +59,7 @@ class End(NamedTuple):
     max_attempts: int = 1
     written: int = 0
     error: str | None = None
+    tags: list[str] | None = None
 
 
 @dataclass
@@ -76,7 +77,7 @@ def read(db: Database) -> Ledger:
     )
     ends = db.rows(
         "select id, (headers ->> 'n')::int, status, reason, extract(epoch from finished_at)::float8, attempts,"
-        " max_attempts, coalesce(w.count, 0), left(last_error, 200) from supervisor.jobs j"
+        " max_attempts, coalesce(w.count, 0), left(last_error, 200), tags from supervisor.jobs j"
         " left join (select job_id, count(*) from mixer_written group by 1) w on w.job_id = j.id"
         " where finished_at is not null"
     )

@@ -50,6 +50,7 @@ GROUPS: Final[list[Callable[[random.Random, list[int]], Options]]] = [
     lambda rng, _: {"rate_key": rng.choice(["r:{tenant}", "shared"]), "rate_limit": 10, "rate_period": 1,
                     "rate_cost": rng.randint(1, 2)},
     lambda rng, _: {"fair_key": "t:{tenant}", "fair_weight": rng.randint(1, 10)},
+    lambda rng, _: {"tags": rng.choices(["red", "mixed", "{account}", 'é "\\'], k=rng.randrange(4))},
     lambda rng, recent: {"after": rng.sample(recent, min(len(recent), rng.randint(1, 3))),
                          "after_failed": rng.choice(["hold", "cancel", "run"])},
 ]  # fmt: skip

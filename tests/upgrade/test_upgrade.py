@@ -258,6 +258,10 @@ def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of
     [dead] = enqueue(db, "t.fail", max_attempts=1)
     db.wait_for("select count(*)::int from supervisor.history", len(done) + len(again), 20)
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[dead])
+    db.execute("select supervisor.enqueue('t.fail', '{\"times\": 1}', max_attempts => n, tags => '{new}')"
+               " from generate_series(1, 2) n")  # fmt: skip
+    ended = "select array_agg(status order by id) from supervisor.jobs where tags = '{new}'"
+    db.wait_for(ended, ["dead", "done"], 20)
 
     [lost] = enqueue(db, "t.effect", delay=3600.0)
     holder = Holder(db, lease_s=1)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -44,6 +44,7 @@ class JobRow:
     waits_for: str | None = None
     """What a queued job waits for: a gate, a need, or the kind of a step. None: it may run when it is due."""
     fair_key: str | None = None
+    tags: list[str] = field(default_factory=list)
 
 
 class Look(NamedTuple):
@@ -95,7 +96,8 @@ def find(
 
 def _row(values: dict[str, Any]) -> JobRow:
     values |= {name: moment(value) for name, value in values.items() if name.endswith("_at")}
-    return JobRow(**{field.name: values[field.name] for field in fields(JobRow)})
+    values["tags"] = values["tags"] or []
+    return JobRow(**{one.name: values[one.name] for one in fields(JobRow)})
 
 
 def last_id(schema: str) -> Operation[tuple[int, int]]:

@@ -24,9 +24,12 @@ _FIRST: Final = (
     "id", "run_at", "started_at", "created_at", "claims", "attempts", "max_attempts", "crashes", "max_crashes",
     "priority", "queue", "kind", "unique_key", "timeout", "payload", "headers", "last_error", "errors",
 )  # fmt: skip
-ADDED: tuple[str, ...] = ("fair_key", "fair_weight")
+ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags")
 """Columns that were added after release 0.1.0. Append new ones at the end."""
-AS_STORED: Final[Mapping[str, str]] = {}
+AS_STORED: Final[Mapping[str, str]] = {
+    # This sorts the texts and keeps each once. A subquery would be prepared for jobs without tags too.
+    "tags": "nullif(tsvector_to_array(array_to_tsvector(%s)), '{}')",
+}
 """The SQL for options of ADDED that are not stored as they are given. `%s` stands for the value."""
 _NEW: Final = (
     "kind", "payload", "queue", "priority", "created_at", "max_attempts", "max_crashes", "timeout", "headers",
@@ -47,7 +50,7 @@ _AS_HISTORY: Final = {
 
 def shown(row: Mapping[str, Any]) -> dict[str, list[str]]:
     """The texts to show for each column of ADDED that has a value in *row*. An array has one for each element."""
-    values = {name: row[name] for name in ADDED if row.get(name) is not None}
+    values = {name: row[name] for name in ADDED if row.get(name) not in (None, [])}
     return {name: [*map(str, value)] if isinstance(value, list) else [str(value)] for name, value in values.items()}
 
 

@@ -4,13 +4,19 @@
 -- as_declared: add the options that the handler declares to one element of a bulk, unless the element sets them itself.
 -- Internal.
 --
--- Options that belong to a key apply only if the job or the handler sets that key.
+-- Options that belong to a key apply only if the job or the handler sets that key. The tags of both add up.
 create or replace function {schema}.as_declared(p_job jsonb, p_options jsonb) returns jsonb
 language plpgsql immutable as $fn$
 declare
     v_given jsonb := p_job - array(select x.key from jsonb_each(p_job) x where x.value = 'null' and p_options ? x.key);
     v_all   jsonb := p_options || v_given;
 begin
+    if p_options ? 'tags' and v_given ? 'tags' then
+        if jsonb_typeof(v_given -> 'tags') <> 'array' or v_given -> 'tags' @? 'strict $[*] ? (@.type() == "array")' then
+            raise exception 'tags must be a list of texts' using errcode = '22023';
+        end if;
+        v_all := v_all || jsonb_build_object('tags', (p_options -> 'tags') || (v_given -> 'tags'));
+    end if;
     return v_all - array(select b.name from (values {all_belonging}) as b (name, key) where not v_given ? b.name and v_all ->> b.key is null);
 end
 $fn$;
@@ -55,7 +61,7 @@ $fn$;
 --
 -- It is separate from `problem`, so that jobs without such options do not pay for it. PostgreSQL inlines it too.
 create or replace function {schema}.options_problem(p_unique_key text, {more_parameters}) returns text
-language sql immutable as $fn$
+language sql stable as $fn$
     select case
         when octet_length(p_ordering_key) not between 1 and 1024
             then 'ordering_key must be 1 to 1024 bytes long, not ' || octet_length(p_ordering_key)::text
@@ -101,6 +107,15 @@ language sql immutable as $fn$
         when p_unique_for_s is null and not p_unique_states <@ array['queued', 'running']
             then 'unique_for is not given, and unique_states has one that ends never'
         when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
+        when p_tags is null then null
+        when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
+        when strpos(array_to_string(p_tags, ''), ',') > 0
+            then 'tags must not hold a comma, which separates tags in filters: give each tag by itself'
+        when '' = any (p_tags) or array_to_string(p_tags, ',') collate "C" ~ '[^,]{101}' then 'tags must be 1 to 100 characters long each'
+        when array_to_string(p_tags, ',') collate "C" ~ E'[\\u0001-\\u001f\\u007f]|(^|,) | (,|$)'
+            then 'tags must not hold control characters, or begin or end with a space'
+        when length(array_to_tsvector(p_tags)) > 32
+            then 'tags are ' || length(array_to_tsvector(p_tags))::text || ', the limit is 32 with those of the handler'
     end
 $fn$;
 

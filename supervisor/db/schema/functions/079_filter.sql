@@ -11,6 +11,7 @@
 -- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
 -- Locks    none. A command for these jobs changes those that are still there.
 -- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth.
+--          For tags also job_tags, dead_letter_tags and history_tags.
 -- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
 --          constants only.
 -- Rights   those of its owner, as retry_job.
@@ -20,7 +21,7 @@ create or replace function {schema}.find_jobs(
 ) language plpgsql stable security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_known constant text[] := '{status, at, queue, kind, key, failure, older_than, within, payload_contains, error_contains}';
+    v_known constant text[] := '{status, at, queue, kind, key, tags, failure, older_than, within, payload_contains, error_contains}';
     v_fits  constant text := $fits$
         ($1 -> 'status' ? x.status
          or x.status = 'queued' and (
@@ -35,6 +36,7 @@ declare
         and (not $1 ? 'key' or x.unique_key = $1 ->> 'key' or x.gated and exists (
                  select from {schema}.gated g
                   where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
+        and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
         and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
         and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
         and (not $1 ? 'within'
@@ -47,6 +49,9 @@ declare
     v_order constant text := case when p_after is null then ' order by id desc ' else ' order by id ' end;
     v_next  text := ' id > coalesce($2, -1) and id <= coalesce($3, 9223372036854775807) ' || v_order || ' limit $4 ';
     v_sign  constant integer := case when p_after is null then -1 else 1 end;
+    v_tags  constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
+    v_table text;
+    v_rare  boolean;
 begin
     -- A condition that is ignored would let a command reach more jobs.
     if p_filter - v_known <> '{}' then
@@ -60,6 +65,27 @@ begin
            into p_among
           using case when p_filter -> 'status' = '["dead"]' then array[true] else array[true, false] end,
                 p_after, p_upto, p_window, p_filter ->> 'failure';
+    end if;
+    if p_among is null and p_filter ? 'tags' and to_regclass('{schema}.history_tags') is not null then
+        -- The index of tags has no order, so each use of it reads all jobs that have them. That is quick for rare tags,
+        -- and skips long stretches without them. Where one in a hundred of the next jobs has them, reading by id is quicker.
+        p_among := '{}';
+        for v_table in
+            select '{schema}.' || t.name
+              from (values ('job', '{queued, scheduled, waiting, running}'::text[]), ('dead_letter', '{dead, cancelled}'),
+                           ('history', '{done}')) as t (name, words)
+             where p_filter -> 'status' ?| t.words
+        loop
+            execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100
+                       from (select tags from ' || v_table || ' where ' || v_next || ') x'
+               into v_rare using v_tags, p_after, p_upto, 1000;
+            perform set_config('enable_bitmapscan', v_rare::text, true);
+            execute 'select array(select id from unnest($5 || array(select id from '
+                    || case when v_rare then '(select id from ' || v_table || ' where tags @> $1 offset 0) x' else v_table end
+                    || ' where ' || v_next || ')) as id where ' || v_next || ')'
+               into p_among using v_tags, p_after, p_upto, p_window, p_among;
+            perform set_config('enable_bitmapscan', 'off', true);
+        end loop;
     end if;
     if p_among is not null then
         v_next := ' id = any ($5) ';
