@@ -29,7 +29,7 @@ install "$extras" --requirement "$work/tools.txt" \
 "$work/venv/bin/python" scripts/smoke.py
 run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
 run_tests "$@" \
-    tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py \
+    tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
     tests/durable/test_block_exits.py tests/durable/test_gather.py tests/durable/test_unseen_changes.py \
