@@ -18,7 +18,7 @@ pytestmark = shares_db
 
 OPTIONS: dict[str, Any] = {
     "unique_key": "é'\"{}\\", "unique_for": 60, "unique_states": ["queued", "done"],
-    "ordering_key": "a,b", "on_dead": "hold",
+    "ordering_key": "a,b", "on_dead": "hold", "tags": ["%s \"\\{é}", "NULL"],
     "concurrency_key": "c", "concurrency_limit": 2, "rate_key": "r", "rate_limit": 3, "rate_period": 60,
 }  # fmt: skip
 
@@ -30,6 +30,7 @@ def check(db: Database) -> None:
         " g.concurrency_limit, g.rate_key, g.rate_limit, extract(epoch from g.rate_period)::int"
         " from supervisor.gated g join supervisor.unique_hold h using (job_id)"
     ) == [(OPTIONS["unique_key"], ["queued", "done"], 1, "a,b", True, "c", 2, "r", 3, 60)]
+    assert db.rows("select tags from supervisor.job where kind = 'child'") == [(OPTIONS["tags"],)]
     assert db.rows(
         "select j.kind, count(*)::int, min(l.failed)"
         " from supervisor.job_after l join supervisor.job j on j.id = l.child group by 1 order by 1"
