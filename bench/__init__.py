@@ -14,15 +14,8 @@ steps      of durable jobs                  mixed     handlers that wait, large 
 paused     a backlog added under a pause    sync      plain handlers
 crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
-stats.py   medians and spread               machine.py   what the figures were measured on
-server.py  a PostgreSQL with fsync on       service.py   `supervisor run` as a process tree
-ground.py  server, databases, turns         emptying.py  the rate at which a service works
-peers/     bare loops and other queues      pgbench.py   plain SQL to compare with
-report.py, chart.py  their results          jobs.py      the handlers that are run
-care.py    partitions and indexes, renewed under load
-job_cost.py  the profile of a job in a running service
-waiting.py jobs that wait in a step         workload.py  what jobs carry and do
-versus.py  this tree against a commit       ports.py     free ports for servers
+versus.py  this tree against a commit       peers/    bare loops and other queues
+tools/     what the benches are made of: servers, handlers, probes, figures
 
 To add a bench, write a module with HELP, `arguments(parser)` and `run(options, say) -> Report`. List it in __main__.py
 and suite.toml, and add a tiny run of it to tests/bench.

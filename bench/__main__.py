@@ -30,8 +30,8 @@ from bench import (
     sync,
     tags,
 )
-from bench.chart import draw
-from bench.report import Bench, as_dict
+from bench.tools.chart import draw
+from bench.tools.report import Bench, as_dict
 
 BENCHES: dict[str, Bench] = {
     "drain": drain,

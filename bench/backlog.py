@@ -10,10 +10,10 @@ from contextlib import ExitStack
 from typing import Final
 
 from bench.drain import at_once
-from bench.emptying import BEYOND, SETTINGS, Case, add, compared, emptied, rate_rows, settle
-from bench.ground import in_turns, opened, server_options
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary
+from bench.tools.emptying import BEYOND, SETTINGS, Case, add, compared, emptied, rate_rows, settle
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary
 
 HELP: Final = "jobs a second at the head of a long backlog, against a short queue"
 

@@ -26,10 +26,10 @@ from typing import Any, Final, Self
 
 import psycopg
 
-from bench.ground import Conn, Ground, opened, row, server_options
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary, percentile
-from bench.waiting import let_wait
+from bench.tools.ground import Conn, Ground, opened, row, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary, percentile
+from bench.tools.waiting import let_wait
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql

@@ -16,12 +16,12 @@ from typing import Any, Final
 
 import psycopg
 
-from bench import machine
-from bench.jobs import hold
-from bench.report import Report, Say
-from bench.server import BenchServer
-from bench.service import BenchService
-from bench.stats import percentile, readable
+from bench.tools import machine
+from bench.tools.jobs import hold
+from bench.tools.report import Report, Say
+from bench.tools.server import BenchServer
+from bench.tools.service import BenchService
+from bench.tools.stats import percentile, readable
 from supervisor.settings import Settings
 
 HELP: Final = "from SIGKILL of a worker to its jobs queued again, and to its replacement claiming"

@@ -20,17 +20,17 @@ from typing import Any, Final
 
 import psycopg
 
-from bench import parts, pgbench
-from bench.ground import Ground, in_turns, opened, row, server_options, until, until_empty
-from bench.jobs import call, noop
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.server import BenchServer
-from bench.service import BenchService
-from bench.stats import Summary, readable
-from bench.workload import NOTHING, Workload
+from bench.tools import parts, pgbench
+from bench.tools.ground import Ground, in_turns, opened, row, server_options, until, until_empty
+from bench.tools.jobs import call, noop
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.server import BenchServer
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, readable
+from bench.tools.workload import NOTHING, Workload
 from supervisor.settings import PREFETCH_SHORT
 
 HELP: Final = "how fast workers empty a backlog of no-op jobs, and what a job costs"

@@ -19,16 +19,16 @@ from typing import Final
 
 import psycopg
 
-from bench import calls
 from bench.drain import NOTE, against, peers
-from bench.ground import Ground, in_turns, opened, server_options, until
-from bench.jobs import noop
 from bench.peers.crew import run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary, readable
+from bench.tools import calls
+from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.jobs import noop
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, readable
 
 HELP: Final = "jobs added a second: singly, in bulk, by 1-64 writers with wake-ups on and off"
 ON: Final = "service, wake-ups on"

@@ -11,11 +11,11 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import BEYOND, Case, add, compared, emptied, rate_rows, settle
-from bench.ground import in_turns, opened, server_options
-from bench.jobs import noop
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary
+from bench.tools.emptying import BEYOND, Case, add, compared, emptied, rate_rows, settle
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.jobs import noop
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary
 
 HELP: Final = "jobs a second beside a long history, against an empty one"
 _ROW_BYTES: Final = 250

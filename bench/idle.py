@@ -11,12 +11,12 @@ from typing import Final
 
 import psycopg
 
-from bench import machine
-from bench.emptying import add
-from bench.ground import opened, server_options, until
-from bench.report import Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.waiting import let_wait
+from bench.tools import machine
+from bench.tools.emptying import add
+from bench.tools.ground import opened, server_options, until
+from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.waiting import let_wait
 
 HELP: Final = "processor time, queries and connections of an idle service"
 

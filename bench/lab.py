@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import psycopg
 
-from bench.ground import opened, server_options, until
-from bench.report import Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary
+from bench.tools.ground import opened, server_options, until
+from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary
 from handlers import lab
 from supervisor import enqueue_many
 from supervisor.model.handler import Handler

@@ -7,11 +7,11 @@ import argparse
 from contextlib import ExitStack
 from typing import Final
 
-from bench import job_cost
-from bench.emptying import BEYOND, Case, add, compared, emptied, rate_rows
-from bench.ground import in_turns, opened, server_options
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary
+from bench.tools import job_cost
+from bench.tools.emptying import BEYOND, Case, add, compared, emptied, rate_rows
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary
 
 SCATTERED: Final = "1 queue, scattered"
 HELP: Final = "jobs a second out of 1-500 queues and out of 20 priorities, against one queue"

@@ -19,16 +19,16 @@ from typing import Any, Final, Self
 
 import psycopg
 
-from bench import hops
 from bench.drain import against, peers
-from bench.ground import Ground, in_turns, opened, server_options, until
-from bench.jobs import SOCKET, mark
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary, percentile
+from bench.tools import hops
+from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.jobs import SOCKET, mark
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, percentile
 
 HELP: Final = "from a job's commit to its handler's start on an idle system, against a bare LISTEN loop"
 _WARM: Final = 20

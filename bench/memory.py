@@ -14,10 +14,10 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import SETTINGS, add
-from bench.ground import opened, row, server_options, until
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import ROOT, BenchService
+from bench.tools.emptying import SETTINGS, add
+from bench.tools.ground import opened, row, server_options, until
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import ROOT, BenchService
 
 HELP: Final = "memory of a worker beyond shared pages, and of the parent, over many jobs"
 _MIB: Final = 2**20
@@ -106,7 +106,7 @@ def _memory(pid: int | str) -> tuple[float, float]:
 
 def _fresh() -> float:
     """Private pages of a new process that has imported what a worker has."""
-    code = "import supervisor.worker.boot, bench.jobs, sys; print(flush=True); sys.stdin.readline()"
+    code = "import supervisor.worker.boot, bench.tools.jobs, sys; print(flush=True); sys.stdin.readline()"
     with subprocess.Popen(
         [sys.executable, "-c", code], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:

@@ -10,12 +10,12 @@ from functools import partial
 from typing import Final
 
 from bench import drain, latency
-from bench.ground import in_turns, opened, server_options
 from bench.peers.env import install
 from bench.peers.registry import PEERS
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary, readable
-from bench.workload import CALLS
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary, readable
+from bench.tools.workload import CALLS
 
 HELP: Final = "handlers that wait 5 ms, with payloads of 2 kB: jobs a second, and the time to a start under light load"
 SERVICE: Final = "service"

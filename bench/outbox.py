@@ -21,10 +21,10 @@ from typing import Any, Final
 
 import psycopg
 
-from bench import machine
-from bench.report import Report, Say
-from bench.server import BenchServer
-from bench.stats import readable
+from bench.tools import machine
+from bench.tools.report import Report, Say
+from bench.tools.server import BenchServer
+from bench.tools.stats import readable
 from tests.support.brokers import Nats, Rabbit
 
 HELP: Final = "events a second by the relay, against a bare publisher to the same broker"
@@ -136,11 +136,13 @@ def _relay(url: str, broker: str, options: argparse.Namespace) -> float:
 def _bare(name: str, broker: str, options: argparse.Namespace) -> float:
     """Events a second of the client's own loop."""
     words = [name, broker, str(options.events), str(options.batch), str(options.bytes)]
-    done = subprocess.run([sys.executable, "-m", "bench.publisher", *words], capture_output=True, text=True, check=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "bench.tools.publisher", *words], capture_output=True, text=True, check=True
+    )
     return float(done.stdout)
 
 
 async def _make_topic(name: str, broker: str) -> None:
-    from bench import publisher
+    from bench.tools import publisher
 
     await publisher.make_topic(name, broker, _TOPIC)

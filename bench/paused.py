@@ -10,12 +10,12 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import NOTE, SETTINGS, compared, middle, rate_rows
-from bench.ground import Ground, in_turns, opened, server_options, until
-from bench.jobs import noop
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary, readable
+from bench.tools.emptying import NOTE, SETTINGS, compared, middle, rate_rows
+from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.jobs import noop
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, readable
 from supervisor.queues import pause_queue, resume_queue
 
 HELP: Final = "how fast a backlog empties after it was added to a paused queue"

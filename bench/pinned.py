@@ -20,11 +20,11 @@ from typing import Any, Final
 import psycopg
 
 from bench.drain import at_once
-from bench.emptying import BEYOND, SETTINGS, Case, add, emptied
-from bench.ground import Ground, opened, row, server_options, until
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import percentile, readable
+from bench.tools.emptying import BEYOND, SETTINGS, Case, add, emptied
+from bench.tools.ground import Ground, opened, row, server_options, until
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import percentile, readable
 from supervisor.db.arrays import numbers, quoted, row_places
 from supervisor.db.statements import statement
 from supervisor.model.claims import EPOCH

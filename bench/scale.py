@@ -6,11 +6,11 @@ More workers than cores add no speed. This bench shows what they cost.
 import argparse
 from typing import Final
 
-from bench import job_cost
-from bench.emptying import compared, rate_rows
-from bench.ground import in_turns, opened, server_options
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary
+from bench.tools import job_cost
+from bench.tools.emptying import compared, rate_rows
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary
 
 HELP: Final = "jobs a second by 1-64 workers, and what a job costs with each number"
 

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 import psycopg
 
-from bench.ground import Ground, opened, row, server_options, until
-from bench.jobs import hold
-from bench.report import Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary, percentile
+from bench.tools.ground import Ground, opened, row, server_options, until
+from bench.tools.jobs import hold
+from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, percentile
 from supervisor.settings import Settings
 
 HELP: Final = "from SIGTERM to unstarted jobs being claimable again, with a full backlog"

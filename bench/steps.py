@@ -22,17 +22,17 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import NOTE
-from bench.ground import Ground, in_turns, opened, server_options, until
-from bench.jobs import SOCKET, steps, woken
 from bench.latency import Ear
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import DURABLE, PEERS
 from bench.peers.shell import LONG_STEPS, MARKS, STEPS
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary, percentile, readable
+from bench.tools.emptying import NOTE
+from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.jobs import SOCKET, steps, woken
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, percentile, readable
 from supervisor import cancel_jobs
 from supervisor import signal as send
 

@@ -19,8 +19,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from bench.chart import draw
-from bench.report import Bench, Report, Say, Shown, Table, as_dict
+from bench.tools.chart import draw
+from bench.tools.report import Bench, Report, Say, Shown, Table, as_dict
 
 HELP: Final = "run all benches (about an hour) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"

@@ -17,12 +17,12 @@ from typing import Final, Self
 
 import psycopg
 
-from bench.care import INDEXES, Care, maintain, ms, pause_ms
-from bench.emptying import SETTINGS, add
-from bench.ground import Conn, Ground, opened, row, server_options, until
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import readable
+from bench.tools.care import INDEXES, Care, maintain, ms, pause_ms
+from bench.tools.emptying import SETTINGS, add
+from bench.tools.ground import Conn, Ground, opened, row, server_options, until
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import readable
 
 HELP: Final = "minutes at full rate: HOT updates, growth, vacuums; partitions and indexes renewed under load"
 ORDINARY: Final = "ordinarily"

@@ -10,11 +10,11 @@ from typing import Final
 
 import psycopg
 
-from bench.ground import Ground, in_turns, opened, server_options, until
-from bench.jobs import burn, burn_on_loop
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.service import BenchService
-from bench.stats import Summary
+from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.jobs import burn, burn_on_loop
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary
 from supervisor.model.handler import Handler
 
 HELP: Final = "processor time that a plain handler costs beyond its own work"

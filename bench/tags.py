@@ -10,10 +10,10 @@ from typing import Final
 
 import psycopg
 
-from bench.emptying import settle
-from bench.ground import in_turns, opened, server_options
-from bench.report import Chart, Report, Say, Shown, Table
-from bench.stats import Summary
+from bench.tools.emptying import settle
+from bench.tools.ground import in_turns, opened, server_options
+from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.stats import Summary
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import paging
 from supervisor.control.selection import select

@@ -23,11 +23,15 @@ from types import ModuleType
 from typing import Any, Final
 
 from bench import drain, enqueue, latency
-from bench.ground import Ground, in_turns, opened
 from bench.peers.env import install
 from bench.peers.registry import PEERS
-from bench.service import ROOT
 
+try:
+    from bench.tools.ground import Ground, in_turns, opened
+except ModuleNotFoundError:  # in a tree whose tools lie beside its benches
+    from bench.ground import Ground, in_turns, opened  # type: ignore[import-untyped, no-redef]
+
+_ROOT: Final = Path(__file__).resolve().parents[1]
 _HERE: Final = "this tree"
 _SERVE: Final = "--serve"
 _JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
@@ -45,7 +49,7 @@ def main() -> None:
     if options.rounds < 2:
         parser.error("--rounds must be at least 2")
     with ExitStack() as stack:
-        trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: ROOT}
+        trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: _ROOT}
         runners = {name: stack.enter_context(_runner(tree)) for name, tree in trees.items()}
         for bench in options.only or _JOBS:
             request = f"{bench} {options.jobs or _JOBS[bench]} {options.processes}"
@@ -72,7 +76,7 @@ def ratio(values: list[float], base: list[float]) -> str:
 
 @contextmanager
 def _checkout(commit: str) -> Iterator[Path]:
-    packed = subprocess.run(["git", "archive", "--", commit], cwd=ROOT, capture_output=True, check=False)
+    packed = subprocess.run(["git", "archive", "--", commit], cwd=_ROOT, capture_output=True, check=False)
     if packed.returncode != 0:
         raise SystemExit(f"git cannot read the commit {commit}: {packed.stderr.decode(errors='replace').strip()}")
     with tempfile.TemporaryDirectory(prefix="bench-tree-") as place:

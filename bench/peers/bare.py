@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 import asyncpg
 
 from bench.peers.shell import NOTE, Clock, Producer, main
-from bench.pgbench import BATCH, CLAIM, TABLE
+from bench.tools.pgbench import BATCH, CLAIM, TABLE
 
 _CLAIM = CLAIM.format(batch=BATCH, client="0") + " select id, kind, payload from claimed"
 _DELETE = "delete from plain_job where id = any($1::bigint[])"

@@ -7,8 +7,8 @@ import time
 from types import TracebackType
 from typing import IO, Any, Final, Self
 
-from bench import machine
 from bench.peers.env import ROOT, Installed
+from bench.tools import machine
 
 _READY_S: Final = 60.0
 _COMMAND_S: Final = 300.0

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.registry import Peer
-from bench.report import Say
-from bench.workload import NOTHING, Workload
+from bench.tools.report import Say
+from bench.tools.workload import NOTHING, Workload
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HOME: Final = ROOT / ".venv-peers"

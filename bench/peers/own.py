@@ -10,8 +10,8 @@ from typing import Any
 
 import psycopg
 
-from bench.jobs import mark, noop
 from bench.peers.shell import NOTE, Clock, Producer, main
+from bench.tools.jobs import mark, noop
 from supervisor.db.schema.migrate import migrate
 
 
@@ -40,7 +40,7 @@ class Own:
             yield _Producer(conn)
 
     async def work(self, url: str, concurrency: int, clock: Clock) -> None:
-        raise SystemExit("the service's workers are run by bench/service.py")
+        raise SystemExit("the service's workers are run by bench/tools/service.py")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import { createRequire } from 'node:module'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-export const NOTE = process.env.BENCH_NOTE // both are set by bench/workload.py
+export const NOTE = process.env.BENCH_NOTE // both are set by bench/tools/workload.py
 export const WAIT_MS = Number(process.env.BENCH_WAIT_MS)
 const REPORT_EVERY_MS = 50
 

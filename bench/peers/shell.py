@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-NOTE = os.environ.get("BENCH_NOTE", "")  # both are set by bench/workload.py
+NOTE = os.environ.get("BENCH_NOTE", "")  # both are set by bench/tools/workload.py
 WAIT_S = float(os.environ.get("BENCH_WAIT_MS", "0")) / 1000
 STEPS = 10
 LONG_STEPS, LONG_S = 999, 0.1  # longer than the bench kills processes

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.server import BenchServer
 from bench.suite import BEGIN, END
+from bench.tools.server import BenchServer
 from tests.support import servers, warm
 from tests.support.sizes import FULL
 
@@ -58,10 +58,10 @@ COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
     **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "history", "lanes", "pinned")},
-    "bench.calls._ROUNDS": 1,
-    "bench.calls._WARM": 5,
-    "bench.care._OLD_ROWS": 500,
-    "bench.job_cost._WARM_JOBS": 100,
+    "bench.tools.calls._ROUNDS": 1,
+    "bench.tools.calls._WARM": 5,
+    "bench.tools.care._OLD_ROWS": 500,
+    "bench.tools.job_cost._WARM_JOBS": 100,
     "bench.lab._WARM": 100,
     "bench.pinned._TIMES": 2,
     "bench.sustained._ADDED": 1_000,
@@ -88,7 +88,7 @@ def bench(
     """Run the command in this process, so that all benches share one server and one import of matplotlib."""
     from bench.__main__ import main
 
-    monkeypatch.setattr("bench.ground.BenchServer", lambda _: contextlib.nullcontext(bench_server))
+    monkeypatch.setattr("bench.tools.ground.BenchServer", lambda _: contextlib.nullcontext(bench_server))
     monkeypatch.setattr(subprocess, "Popen", warm.Popen)
     monkeypatch.setattr(tempfile, "tempdir", str(place))
     for name, value in ({} if FULL else SMALL_CONSTANTS).items():
@@ -143,7 +143,9 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     # The first bench has a server of its own. At the default size, the other two share one.
     own = iter([True, FULL, FULL])
     shared = contextlib.nullcontext(bench_server)
-    monkeypatch.setattr("bench.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared)
+    monkeypatch.setattr(
+        "bench.tools.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared
+    )
     page, readme = place / "page.md", place / "README.md"
     readme.write_text(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: old\n  old figures\n{END}\nafter\n")
     page.write_text("# Benchmarks\n\n## drain\n\n| kept | **no** |\n\nkept\n\n## lab\n\nold figures\n")

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor.dashboard import dashboard_app
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes

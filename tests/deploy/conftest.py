@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from tests.deploy.engine import docker, images
 from tests.deploy.engine.debian import NotHad
 from tests.deploy.stack import Stack, clean_copy

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor import enqueue
 from tests.deploy.shipped import ROOT
 from tests.support import systemd

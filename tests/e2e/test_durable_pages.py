@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor import result_of
 from tests.support import warm
 from tests.support.database import Database

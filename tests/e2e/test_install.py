@@ -12,7 +12,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor.runtime import exit_codes
 from supervisor.runtime.package import extra_command
 from tests.support.database import Database

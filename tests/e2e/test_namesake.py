@@ -12,7 +12,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from tests.support.database import Database
 from tests.support.packages import ROOT, TOOLS, NewUser, lend_bytecode, run, wheel
 from tests.support.sizes import FULL

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database

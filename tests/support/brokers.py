@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import pytest
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from tests.support.cable import Cable
 from tests.support.proc import in_session
 from tests.support.sizes import FULL

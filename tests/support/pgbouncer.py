@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor.db.embedded.installation import server_account
 from tests.support.servers import LOGINS, PASSWORD, ROLE, Server, _as_user
 from tests.support.tools import missing

@@ -11,7 +11,7 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from tests.support.tools import missing
 from tests.support.waiting import wait_until
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 import psycopg
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from tests.support import once
 from tests.support.servers import _as_user, _clean_env, _programs, place
 from tests.support.waiting import wait_until

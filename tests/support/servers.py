@@ -35,7 +35,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from bench.ports import free_port
+from bench.tools.ports import free_port
 from supervisor.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
 from supervisor.db.schema.roles import creations, names
 from tests.support import once, proc

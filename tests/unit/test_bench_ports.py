@@ -3,7 +3,7 @@
 import socket
 from pathlib import Path
 
-from bench import ports
+from bench.tools import ports
 
 
 def test_the_kernel_gives_no_such_port_to_an_outgoing_connection():

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.stats import Summary, percentile, readable
+from bench.tools.stats import Summary, percentile, readable
 
 
 def test_summary_is_the_median_with_its_range() -> None:

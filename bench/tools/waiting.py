@@ -4,9 +4,9 @@ from typing import Final
 
 import psycopg
 
-from bench.ground import until
-from bench.jobs import wait
-from bench.service import BenchService
+from bench.tools.ground import until
+from bench.tools.jobs import wait
+from bench.tools.service import BenchService
 
 _DEADLINE_S: Final = 600.0
 

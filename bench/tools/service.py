@@ -11,9 +11,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-from bench import machine
+from bench.tools import machine
 
-ROOT: Final = Path(__file__).resolve().parent.parent
+ROOT: Final = Path(__file__).resolve().parents[2]
 READY_DEADLINE_S: Final = 120.0
 STOP_DEADLINE_S: Final = 40.0
 
@@ -32,7 +32,7 @@ class BenchService:
         self._env = {
             **kept,
             "SUPERVISOR_DATABASE_URL": database_url,
-            "SUPERVISOR_HANDLERS": "bench.jobs",
+            "SUPERVISOR_HANDLERS": "bench.tools.jobs",
             "SUPERVISOR_LOG_FORMAT": "json",
             "SUPERVISOR_HEALTH_PORT": "0",
             **given,

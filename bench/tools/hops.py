@@ -25,8 +25,8 @@ import asyncpg
 import psycopg
 import uvloop
 
-from bench.pgbench import CLAIM, TABLE
-from bench.stats import percentile
+from bench.tools.pgbench import CLAIM, TABLE
+from bench.tools.stats import percentile
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
@@ -151,7 +151,7 @@ async def _wake(count: int, pause_s: tuple[float, float]) -> list[float]:
 
 
 def _command(*words: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", "bench.hops", *words)
+    return (sys.executable, "-m", "bench.tools.hops", *words)
 
 
 def _notify(url: str, count: int, least_s: float, most_s: float) -> list[int]:

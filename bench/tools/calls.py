@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from bench import machine
 from bench.drain import NOTE
-from bench.jobs import noop
+from bench.tools import machine
+from bench.tools.jobs import noop
 
 _COUNT: Final = 1_000
 _WARM: Final = 50

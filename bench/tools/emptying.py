@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import psycopg
 
-from bench.ground import row
-from bench.jobs import noop
-from bench.report import Say
-from bench.service import BenchService
-from bench.stats import Summary, readable
+from bench.tools.ground import row
+from bench.tools.jobs import noop
+from bench.tools.report import Say
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, readable
 
 NOTE: Final = "x" * 100
 _DEADLINE_S: Final = 180.0

@@ -13,9 +13,9 @@ from typing import Final
 
 import psycopg
 
-from bench.ground import Conn, row
-from bench.jobs import noop
-from bench.report import Say
+from bench.tools.ground import Conn, row
+from bench.tools.jobs import noop
+from bench.tools.report import Say
 from supervisor.db.statements import statement
 
 INDEXES: Final = ("job_lane", "job_pkey", "job_unique")

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from bench.report import Chart
+from bench.tools.report import Chart
 
 _OURS = "#1f6feb"
 _OTHERS = "#9aa4b2"

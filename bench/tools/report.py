@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Literal, Protocol, Self
 
-from bench.stats import Summary
+from bench.tools.stats import Summary
 
 Say = Callable[[str], None]
 

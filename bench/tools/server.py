@@ -20,8 +20,8 @@ from typing import Any, Final, Self
 
 import psycopg
 
-from bench import machine
-from bench.ports import free_port
+from bench.tools import machine
+from bench.tools.ports import free_port
 from supervisor.db.embedded.installation import AsUser, find_programs, server_account
 from supervisor.db.schema.migrate import migrate
 

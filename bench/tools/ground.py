@@ -16,10 +16,10 @@ from typing import Any, TypeVar
 
 import psycopg
 
-from bench import machine
-from bench.report import Say
-from bench.server import BenchServer
-from bench.service import BenchService
+from bench.tools import machine
+from bench.tools.report import Say
+from bench.tools.server import BenchServer
+from bench.tools.service import BenchService
 
 T = TypeVar("T")
 Conn = psycopg.Connection[Any]

@@ -20,8 +20,8 @@ from typing import Any, Final, cast
 import psycopg
 import uvloop
 
-from bench import machine
-from bench.emptying import add
+from bench.tools import machine
+from bench.tools.emptying import add
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql

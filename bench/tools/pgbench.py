@@ -14,7 +14,7 @@ from typing import Final
 
 import psycopg
 
-from bench.server import BenchServer
+from bench.tools.server import BenchServer
 
 BATCH: Final = 50
 CLIENTS: Final = 4

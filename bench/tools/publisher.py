@@ -1,6 +1,6 @@
 """A bare publisher: the broker's client keeps a fixed number of CloudEvents in flight, each confirmed. No database.
 
-`python -m bench.publisher nats nats://127.0.0.1:4222 20000 500 200` prints events a second.
+`python -m bench.tools.publisher nats nats://127.0.0.1:4222 20000 500 200` prints events a second.
 """
 
 import asyncio

@@ -9,11 +9,11 @@ from typing import Final, NamedTuple
 import psycopg
 
 from bench.drain import cpu_by_process, spent_per_job
-from bench.emptying import SETTINGS, add, middle
-from bench.ground import Ground, row, until, until_empty
-from bench.report import Table
-from bench.service import BenchService
-from bench.stats import Summary, readable
+from bench.tools.emptying import SETTINGS, add, middle
+from bench.tools.ground import Ground, row, until, until_empty
+from bench.tools.report import Table
+from bench.tools.service import BenchService
+from bench.tools.stats import Summary, readable
 
 _WARM_JOBS: Final = 1_000  # for each worker
 _DEADLINE_S: Final = 300.0
