@@ -105,6 +105,7 @@ class JobCommand(ABC):
                 watch(answer, len(batch))
 
         yield from paging.batches(schema, jobs, use, start)
+        answer.left = sorted(set(answer.left))  # both rounds may have met a job
         if isinstance(jobs, Selection):
             answer.missing.clear()  # it is no error if a job ends before its batch
         return answer

@@ -168,7 +168,7 @@ class ReleaseOrder(JobCommand):
     final = True
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        answer.note(batch, (yield from commands.release_order(schema, batch)))
+        answer.note(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
 
 COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder)

@@ -160,7 +160,7 @@ def next_batch(
     """Return the next ids that match, perhaps none, and the place after them. It is None if all jobs are read."""
     # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
     # second round also finds jobs that have gone back to the queue meanwhile.
-    queued_first = place.round == 0 and {"queued", "running"} <= set(wanted.statuses)
+    queued_first = place.round == 0 and {"queued", "running"} == set(wanted.statuses)
     document = (replace(wanted, statuses=("queued",)) if queued_first else wanted).document(place.at)
     window, among = window or _largest_look(wanted), wanted.among
     if among is not None:

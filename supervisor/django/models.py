@@ -15,6 +15,7 @@ from typing import Any
 
 from django.db import models
 
+from supervisor.control.jobs import COMMANDS
 from supervisor.db.statements import queue_schema
 from supervisor.errors import SupervisorError
 
@@ -98,7 +99,7 @@ class Job(_Row):
         managed = False
         db_table = table("jobs")
         ordering = ("-id",)
-        default_permissions = ("view", "change")
+        default_permissions = ("view", *sorted({command.permission for command in COMMANDS}))
 
     def __str__(self) -> str:
         return f"{self.kind} {self.pk}"

@@ -6,13 +6,13 @@ caller (control/).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask
+from supervisor.db.sending import ask, send
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
@@ -39,16 +39,16 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
-    rows = yield from _ask_beside_claims(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s)
+    rows = yield from _beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s))
     return {row[0]: row[1] for row in rows}
 
 
-def _ask_beside_claims(schema: str, name: str, **values: Any) -> Operation[Rows]:
+def _beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
     """Send a statement that locks queued jobs. If workers claim them meanwhile and it deadlocks, send it again."""
     tries = 0
     while True:
         try:
-            rows: Rows = yield Block(ask(schema, name, **values))
+            rows: Rows = yield Block(statement())
             return rows
         except Exception as error:
             tries += 1
@@ -126,9 +126,9 @@ def _of_step(operation: Operation[T]) -> Operation[T]:
         raise InvalidJob("step", refusal(error)) from None
 
 
-def release_order(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
-    """Free the ordering keys that dead jobs hold. Return the ids that held one. A retried job takes its key again."""
-    return [row[0] for row in (yield from ask(schema, "release_order", ids=numbers(ids)))]
+def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[Rows]:
+    """Call the SQL *function* of a command that takes only *ids*, and return its rows."""
+    return _beside_claims(lambda: send(schema, f"select * from {{schema}}.{function}(%s::bigint[])", numbers(ids)))  # noqa: S608
 
 
 class Moved(NamedTuple):
@@ -154,5 +154,5 @@ def reschedule(
         The new time of each job. An id is missing if the job was not queued: it runs, has ended, or never existed.
     """
     when = None if at is None else at.isoformat()
-    rows = yield from _ask_beside_claims(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s)
+    rows = yield from _beside_claims(lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s))
     return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}

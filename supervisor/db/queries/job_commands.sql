@@ -59,7 +59,3 @@ select m.id, to_json(m.run_at) #>> '{}',
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)
                   order by s.kind in ('signal', 'jobs'), s.place limit 1))
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m
-
-
--- release_order: free the ordering_keys that dead jobs hold. See functions/046_gate_keys.sql.
-select {schema}.release_order(%(ids)s::bigint[])
