@@ -13,7 +13,8 @@ from supervisor.client.inbox import inbox
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import signal
-from supervisor.control.jobs import answer_step, cancel_jobs, release_order, retry_jobs
+from supervisor.control.jobs import answer_step, cancel_jobs, release_order, reschedule_jobs, retry_jobs
+from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
@@ -36,6 +37,8 @@ __all__ = [
     "Handler",
     "InDoubt",
     "Job",
+    "JobInfo",
+    "JobList",
     "NewEvent",
     "NewJob",
     "Published",
@@ -51,8 +54,10 @@ __all__ = [
     "enqueue_many",
     "errors",
     "forecast",
+    "get_job",
     "handler",
     "inbox",
+    "list_jobs",
     "middleware",
     "on_error",
     "on_worker_start",
@@ -61,6 +66,7 @@ __all__ = [
     "publish",
     "publish_many",
     "release_order",
+    "reschedule_jobs",
     "result_of",
     "retry_jobs",
     "signal",

@@ -5,6 +5,7 @@
     cancel_jobs(conn, kind="report", force=True)                # ends running jobs that do not stop within 5 s
     retry_jobs(conn, kind="email.welcome")                      # retries dead jobs
     retry_jobs(conn, failure="3a3b0ba566eb")                    # dead jobs with this failure
+    reschedule_jobs(conn, queue="bulk", in_=3600)               # queued jobs are due in an hour
     release_order(conn, job)                                    # a dead job holds its ordering key: free the key
     answer_step(conn, job, "charge", again=True)                # a step is in doubt: say what became of it
 
@@ -37,7 +38,8 @@ from supervisor.control.selection import JobFilter, Selection, given, with_filte
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
-from supervisor.model.job_options import Enqueued, check_seconds
+from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds
+from supervisor.model.new_job import check_run_at
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
 
@@ -45,7 +47,16 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
 
-__all__ = ["Cancelled", "Retried", "answer_step", "cancel_jobs", "release_order", "retry_jobs"]
+__all__ = [
+    "Cancelled",
+    "Rescheduled",
+    "Retried",
+    "answer_step",
+    "cancel_jobs",
+    "release_order",
+    "reschedule_jobs",
+    "retry_jobs",
+]
 
 JobsOrIds: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
 T = TypeVar("T")
@@ -78,6 +89,18 @@ class Retried(NamedTuple):
 
     retried: int
     taken: int
+
+
+class Rescheduled(NamedTuple):
+    """How many jobs `reschedule_jobs` reached.
+
+    Attributes:
+        rescheduled: Queued jobs that have a new time.
+        waiting: Those of them that may wait beyond it, for a signal, for jobs or for a need. A dry run counts none.
+    """
+
+    rescheduled: int
+    waiting: int
 
 
 @dataclass(frozen=True)
@@ -278,6 +301,59 @@ def retry_jobs(
 
 
 @overload
+def reschedule_jobs(
+    conn: UserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    run_at: datetime | None = None,
+    in_: timedelta | float | None = None,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Rescheduled: ...
+@overload
+def reschedule_jobs(
+    conn: AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    run_at: datetime | None = None,
+    in_: timedelta | float | None = None,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Coroutine[Any, Any, Rescheduled]: ...
+@with_filter
+def reschedule_jobs(
+    conn: UserConn | AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    run_at: datetime | None = None,
+    in_: timedelta | float | None = None,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Rescheduled | Coroutine[Any, Any, Rescheduled]:
+    """Change when queued jobs are due. A sleep ends then. Jobs that run or have ended are left alone.
+
+    The other arguments are as for `cancel_jobs`.
+
+    Args:
+        run_at: The new time, with a time zone. Without it and *in_*, or if it is past, the jobs are due now.
+        in_: Seconds or a timedelta from now, instead of *run_at*.
+    """
+    if run_at is not None and in_ is not None:
+        raise InvalidJob("run_at", "and in_ exclude each other: give one of the two")
+    if run_at is not None:
+        run_at = datetime.fromisoformat(check_run_at(run_at))
+    command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, zero=True))
+
+    def result(answer: Answer) -> Rescheduled:
+        return Rescheduled(answer.done, sum(one.waits_on for one in answer.moved.values()))
+
+    return _give(conn, schema, command, jobs, filters, dry_run, result)
+
+
+@overload
 def release_order(
     conn: UserConn,
     jobs: JobsOrIds | None = None,
@@ -363,7 +439,7 @@ def answer_step(
             no such step; the error names the steps that can be answered. The caller's transaction goes on.
     """
     where = queue_schema(schema)
-    [job_id] = _ids([job])
+    [job_id] = ids_of([job])
     check_key("step", step)
     if again == (value is not _NOT_GIVEN):
         raise InvalidJob("value", "or again=True must be given: one of the two")
@@ -386,7 +462,7 @@ def _give(
         raise InvalidJob("jobs", "or a filter must be given: one of the two")
     if jobs is not None and dry_run:
         raise InvalidJob("dry_run", "is for filters, not for jobs")
-    wanted = command.select(values) if jobs is None else _ids(jobs)
+    wanted = command.select(values) if jobs is None else ids_of(jobs)
 
     def operation() -> Operation[T]:
         answer = Answer()
@@ -404,7 +480,8 @@ def _give(
     return adapters.of(conn).run(operation())
 
 
-def _ids(jobs: JobsOrIds) -> list[int]:
+def ids_of(jobs: JobsOrIds) -> list[int]:
+    """The ids of *jobs*. Raises InvalidJob."""
     listed: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
     ids = [one.id if isinstance(one, Enqueued) else one for one in listed]
     for one in ids:

@@ -86,7 +86,7 @@ class NewJob(JobFields):
         derive = object.__setattr__  # the dataclass is frozen, and only this method may set fields
         derive(self, "payload_json", _payload_json(self.payload))
         derive(self, "headers_json", encode_headers(self.headers))
-        derive(self, "run_at_text", None if self.run_at is None else _utc_text(self.run_at))
+        derive(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
         derive(self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, zero=True))
         derive(
             self, "timeout_s", None if self.timeout is None else check_seconds("timeout", self.timeout, MAX_TIMEOUT_S)
@@ -265,7 +265,8 @@ def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
     return check_json(payload) if isinstance(payload, str) else encode(payload)
 
 
-def _utc_text(run_at: datetime) -> str:
+def check_run_at(run_at: datetime) -> str:
+    """Return *run_at* as text in UTC, or raise InvalidJob if no job can be due then."""
     if not isinstance(run_at, datetime):
         raise InvalidJob("run_at", f"must be a datetime with a time zone, not {type(run_at).__name__}")
     if run_at.utcoffset() is None:

@@ -18,10 +18,13 @@ from supervisor import (
     enqueue_batch,
     enqueue_many,
     forecast,
+    get_job,
     inbox,
+    list_jobs,
     publish,
     publish_many,
     release_order,
+    reschedule_jobs,
     result_of,
     retry_jobs,
     signal,
@@ -104,6 +107,8 @@ def entries(conn: Any, _: Write) -> Script:
 def commands(conn: Any, _: Write) -> Script:
     jobs = yield enqueue_many(conn, [NewJob("k", {"n": n}, unique_key=str(n)) for n in range(5)])
     assert (yield cancel_jobs(conn, kind="k", dry_run=True)) == (5, 0)
+    assert (yield reschedule_jobs(conn, payload_contains={"n": 3}, in_=60)) == (1, 0)
+    assert [(one.id, one.payload) for one in (yield list_jobs(conn, status="scheduled"))] == [(jobs[3].id, {"n": 3})]
     assert (yield cancel_jobs(conn, jobs[0])) == (1, 0)
     assert (yield cancel_jobs(conn, kind="k", older_than=0)) == (4, 0)
     yield enqueue(conn, "k", unique_key="1")
@@ -132,6 +137,8 @@ def steps(conn: Any, write: Write) -> Script:
     with pytest.raises(InvalidJob, match=f"job {second.id} has no step 'ship', only pay, pay#2"):
         yield retry_jobs(conn, second, from_step="ship")
     assert (yield answer_step(conn, first, "pay#2", {"id": "ü"})) is True
+    read = yield get_job(conn, first)
+    assert (read.steps[1].name, read.steps[1].value, read.created_at.tzinfo is None) == ("pay#2", {"id": "ü"}, False)
     assert (yield retry_jobs(conn, [second, 999], from_step="pay#2")) == (1, 0)
     assert (yield cancel_jobs(conn, [first, second])) == (2, 0)
     assert (yield answer_step(conn, first, "pay", again=True)) is True

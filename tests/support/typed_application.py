@@ -20,6 +20,8 @@ from supervisor import (
     Handler,
     InDoubt,
     Job,
+    JobInfo,
+    JobList,
     NewEvent,
     NewJob,
     Published,
@@ -33,8 +35,10 @@ from supervisor import (
     enqueue_batch,
     enqueue_many,
     forecast,
+    get_job,
     handler,
     inbox,
+    list_jobs,
     middleware,
     on_error,
     on_worker_start,
@@ -43,6 +47,7 @@ from supervisor import (
     publish,
     publish_many,
     release_order,
+    reschedule_jobs,
     result_of,
     retry_jobs,
     signal,
@@ -174,6 +179,10 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     cancel_jobs(sync, kind="send", force=True)
     retry_jobs(sync, [7], from_step="charge")
     await release_order(aio, [7])
+    assert_type((await reschedule_jobs(aio, queue="bulk", in_=60)).rescheduled, int)
+    assert_type(await get_job(aio, 7), JobInfo | None)
+    assert_type(list_jobs(sync, status=["dead", "waiting"], payload_contains={"user": 7}), JobList)
+    assert_type([one.steps[0].name for one in await list_jobs(aio, before=7)], list[str])
     answer_step(sync, 7, "charge", "paid")
 
 

@@ -128,7 +128,7 @@ def _of_step(operation: Operation[T]) -> Operation[T]:
 
 def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[Rows]:
     """Call the SQL *function* of a command that takes only *ids*, and return its rows."""
-    return _beside_claims(lambda: send(schema, f"select * from {{schema}}.{function}(%s::bigint[])", numbers(ids)))  # noqa: S608
+    return _beside_claims(lambda: send(schema, f"select * from {{schema}}.{function}(%s::bigint[])", numbers(ids)))
 
 
 class Moved(NamedTuple):

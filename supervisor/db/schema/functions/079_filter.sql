@@ -25,7 +25,7 @@ declare
     v_fits  constant text := $fits$
         ($1 -> 'status' ? x.status
          or x.status = 'queued' and (
-                $1 -> 'status' ? 'scheduled' and now() < coalesce(
+                $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
              or $1 -> 'status' ? 'waiting' and x.gated
                 and exists (select from {schema}.step s where s.job_id = x.id and s.state = 'waiting' offset 0)))

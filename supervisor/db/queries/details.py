@@ -1,0 +1,54 @@
+"""Reads jobs with their steps and results on any connection, for programs.
+
+It sends the statements `show_job` and `job_steps` of operator.sql as one, for many ids. So a job and its steps are of
+the same moment, and programs get what `supervisor jobs show` prints.
+
+Elsewhere: the types for programs (control/reading.py).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.db.arrays import numbers
+from supervisor.db.sending import moment, send
+from supervisor.db.statements import statement
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
+_TIMES: Final = ("_at", "until", "start_by")
+_TEXTS: Final = ("payload", "headers", "result")
+
+
+@cache
+def _text(schema: str) -> str:
+    job, steps = (
+        _PARAMETER.sub(lambda found: "wanted.job" if found[1] == "id" else "null", statement(name, schema).decode())
+        for name in ("show_job", "job_steps")
+    )
+    return (
+        f"select (to_jsonb(j) - array{list(_TEXTS)})::text, (select json_agg(s)::text from ({steps}) s),"
+        f" {', '.join(f'j.{name}::text' for name in _TEXTS)}"
+        f" from unnest(%s::bigint[]) with ordinality as wanted (job, place) cross join lateral ({job} offset 0) j"
+        " order by wanted.place"
+    )
+
+
+def details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
+    """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
+    return [
+        _with_times(json.loads(job))
+        | dict(zip(_TEXTS, texts, strict=True))
+        | {"steps": [_with_times(step) for step in json.loads(steps or "[]")]}
+        for job, steps, *texts in (yield from send(schema, _text(schema), numbers(ids)))
+    ]
+
+
+def _with_times(row: dict[str, Any]) -> dict[str, Any]:
+    return row | {name: moment(text) for name, text in row.items() if name.endswith(_TIMES)}

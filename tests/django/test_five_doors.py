@@ -1,0 +1,109 @@
+"""Python, the command line, MCP, the dashboard and Django's admin have the same filters and commands for jobs."""
+
+import inspect
+import re
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+from django.test import Client
+from typer.main import get_command
+
+import supervisor
+from supervisor.cli.app import app, run
+from supervisor.cli.mcp_tools import CHANGES, READS, tools
+from supervisor.cli.selection import option_of
+from supervisor.control.jobs import COMMANDS
+from supervisor.control.selection import CONDITIONS, from_texts
+from supervisor.dashboard.pages.jobs import FILTERS
+from tests.django.test_admin import browser  # noqa: F401
+from tests.support.dashboard import Dashboard
+from tests.support.database import Database
+from tests.support.jobs import dead, enqueue
+
+ADDRESSES = {name: address for address, name in FILTERS.items()}
+
+
+def cases(db: Database) -> list[tuple[str, str, int]]:
+    """Each condition with a text for it, and the only job that matches."""
+    [later], [step] = enqueue(db, "k", delay=3600), enqueue(db, "k", ordering_key="o")
+    db.execute(
+        "insert into supervisor.step (job_id, name, number, place, kind, state)"
+        " values (%s, 'w', 1, 1, 'signal', 'waiting')",
+        [step],
+    )
+    found = [
+        ("status", "scheduled", later),
+        ("status", "waiting", step),
+        ("key", "o", step),
+        ("queue", "mail", *enqueue(db, "k", queue="mail")),
+        ("tags", "a,b", *enqueue(db, "k", tags=["a", "b", "c"])),
+        ("kind", "rare", *enqueue(db, "rare")),
+        ("key", "u", *enqueue(db, "k", unique_key="u")),
+        ("payload_contains", '{"user": 7}', *enqueue(db, "k", {"user": 7})),
+        ("payload_contains", 'A "b', *enqueue(db, "k", {"name": 'a "B"'})),
+    ]
+    [old], (failed, _) = enqueue(db, "k"), dead(db, "k")
+    db.execute(
+        "update supervisor.job set created_at = now() - interval '1 h' * case id when %s then 9 else 2 end", [old]
+    )
+    failure = db.value("select failure from supervisor.failed_job")
+    of_failed = {"failure": failure, "error_contains": "valueerror", "within": "1h", "status": "dead,running"}
+    return [*found, ("older_than", "3h", old), *((name, text, failed) for name, text in of_failed.items())]
+
+
+def test_all_five_have_the_same_filters_and_commands(
+    browser: Any,  # noqa: F811
+    db: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setenv("SUPERVISOR_DATABASE_URL", db.conninfo)
+    monkeypatch.setattr("supervisor.cli.common.set_up_log", lambda settings: None)  # it would stay for later tests
+    admin, conn = Client(), db.connect()
+    admin.force_login(User.objects.create_superuser("ann"))
+    of_mcp = {tool.command: tool for tool in tools(app, READS + CHANGES)}
+    of_cli = get_command(app).commands["jobs"].commands  # type: ignore[attr-defined]
+
+    def printed(words: list[str]) -> list[int]:
+        assert run(words, "supervisor") == 0
+        return [int(one) for one in re.findall(r'"id": (\d+)', capsys.readouterr().out)]
+
+    every = cases(db)
+    assert {name for name, *_ in every} == CONDITIONS.keys(), "each condition needs a case"
+    with Dashboard(db) as dashboard:
+        for name, text, job in every:
+            in_admin = admin.get("/admin/supervisor/job/", {name: text}).context["cl"].result_list
+            found = {
+                "python": [one.id for one in supervisor.list_jobs(conn, **from_texts({name: text}))],
+                "command line": printed(["jobs", "list", "--json", option_of(name), text]),
+                "mcp": printed(of_mcp["jobs list"].words({name: [text] if CONDITIONS[name].many else text})),
+                "dashboard": [
+                    one["id"] for one in dashboard.get("/jobs.json", params={ADDRESSES[name]: text}).json()["jobs"]
+                ],
+                "admin": [one.pk for one in in_admin],
+            }
+            assert found == {door: [job] for door in found}, (name, text)
+
+        page, of_admin = dashboard.get("/jobs").text, admin.get("/admin/supervisor/job/").content.decode()
+        for name in CONDITIONS:
+            assert f'name="{ADDRESSES[name]}"' in page
+            assert f'name="{name}"' in of_admin
+        orders = {kind.name.partition("-")[0] for kind in COMMANDS}
+        assert set(re.findall(r'name="order" value="(\w+)"', page)) == orders
+        assert set(re.findall(r"/jobs/all\?order=(\w+)", page)) == orders
+        assert set(re.findall(r'<option value="(\w+)">\w.* selected jobs', of_admin)) == orders
+        for kind in COMMANDS:
+            word = kind.name.replace("-", "_")
+            function = getattr(supervisor, word if "_" in word else f"{word}_jobs")
+            assert CONDITIONS.keys() <= inspect.signature(function).parameters.keys()
+            assert CONDITIONS.keys() <= {one.name for one in of_cli[kind.name].params}
+            assert CONDITIONS.keys() <= of_mcp[f"jobs {kind.name}"].options.keys()
+            asked = dashboard.get(f"/jobs/all?order={kind.name.partition('-')[0]}&key=none&older_than=1h&range=2h")
+            assert "jobs match" in asked.text
+
+        asked = dashboard.json("/jobs/all?order=reschedule&kind=rare")
+        assert dashboard.order(asked["next"], **{"in": "2", "unit": "d"}).status_code == 303
+    assert db.rows("select kind from supervisor.jobs where run_at > now() + interval '47 h'") == [("rare",)]
+    refused = admin.get("/admin/supervisor/job/", {"older_than": "soon"})
+    assert (list(refused.context["cl"].result_list), b"Older than is not a length" in refused.content) == ([], True)
