@@ -13,7 +13,7 @@ from supervisor.client.inbox import inbox
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import signal
-from supervisor.control.jobs import answer_step, cancel_jobs, release_order, reschedule_jobs, retry_jobs
+from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
@@ -49,6 +49,7 @@ __all__ = [
     "__version__",
     "answer_step",
     "cancel_jobs",
+    "delete_jobs",
     "enqueue",
     "enqueue_batch",
     "enqueue_many",

@@ -6,6 +6,7 @@
     retry_jobs(conn, kind="email.welcome")                      # retries dead jobs
     retry_jobs(conn, failure="3a3b0ba566eb")                    # dead jobs with this failure
     reschedule_jobs(conn, queue="bulk", in_=3600)               # queued jobs are due in an hour
+    delete_jobs(conn, key="customer:7")                         # erases jobs, also done ones
     release_order(conn, job)                                    # a dead job holds its ordering key: free the key
     answer_step(conn, job, "charge", again=True)                # a step is in doubt: say what became of it
 
@@ -34,7 +35,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, Un
 from supervisor import adapters
 from supervisor.control import paging
 from supervisor.control.commands import Answer, JobCommand
-from supervisor.control.selection import JobFilter, Selection, given, with_filter
+from supervisor.control.selection import STATUSES, JobFilter, Selection, given, with_filter
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
@@ -42,6 +43,7 @@ from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds
 from supervisor.model.new_job import check_run_at
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
+from supervisor.runtime.encryption import keyring
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -49,10 +51,12 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Cancelled",
+    "Deleted",
     "Rescheduled",
     "Retried",
     "answer_step",
     "cancel_jobs",
+    "delete_jobs",
     "release_order",
     "reschedule_jobs",
     "retry_jobs",
@@ -101,6 +105,18 @@ class Rescheduled(NamedTuple):
 
     rescheduled: int
     waiting: int
+
+
+class Deleted(NamedTuple):
+    """How many jobs `delete_jobs` reached.
+
+    Attributes:
+        deleted: Jobs that were erased.
+        running: Jobs that were left alone because they run. Cancel them, and delete them when they have stopped.
+    """
+
+    deleted: int
+    running: int
 
 
 @dataclass(frozen=True)
@@ -194,7 +210,43 @@ class ReleaseOrder(JobCommand):
         answer.note(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
 
-COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder)
+class DeleteJobs(JobCommand):
+    """Erase jobs with their payloads, steps, logs, results and errors, also from the history. It cannot be undone.
+
+    Running jobs are left alone. Jobs that wait for a deleted job that was not done are cancelled.
+    """
+
+    name = verb = permission = "delete"
+    past = "Deleted"
+    did = "deleted"
+    effect = (
+        "They are erased with their payloads, steps, logs, results and errors. Running jobs are left alone. Jobs that "
+        "wait for a deleted job that was not done are cancelled."
+    )
+    statuses = STATUSES
+    unfit = "not in the queue or its history"
+    why_left = "still running; cancel first, and delete again after the run has stopped"
+    final = True
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        if values.get("payload_contains") is not None and keyring() is not None:
+            raise InvalidJob(
+                "payload_contains",
+                "cannot search payloads, because SUPERVISOR_PAYLOAD_KEYS encrypts them, and jobs would be missed: "
+                "select the jobs by tag, by key or by id",
+            )
+        return super().select(values, any_name=any_name)
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        def erase(ids: list[int]) -> Operation[None]:
+            rows = yield from commands.call(schema, "delete_job", ids)
+            answer.note(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
+
+        return paging.batches(schema, batch, erase)  # a program may give any number of ids
+
+
+COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder, DeleteJobs)
 
 
 @overload
@@ -389,6 +441,51 @@ def release_order(
         SchemaMissing: the database is not migrated.
     """
     return _give(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
+
+
+@overload
+def delete_jobs(
+    conn: UserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Deleted: ...
+@overload
+def delete_jobs(
+    conn: AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Coroutine[Any, Any, Deleted]: ...
+@with_filter
+def delete_jobs(
+    conn: UserConn | AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> Deleted | Coroutine[Any, Any, Deleted]:
+    """Erase jobs with their payloads, steps, logs, results and errors, also from the history. It cannot be undone.
+
+    The arguments are as for `cancel_jobs`. Running jobs are left alone, so check `running` in the answer. Jobs that
+    wait for a deleted job that was not done are cancelled, and a gather of a deleted job fails.
+
+    A transaction must be READ COMMITTED, and should be short: workers store no log lines until it ends.
+    """
+    return _give(
+        conn,
+        schema,
+        DeleteJobs(),
+        jobs,
+        filters,
+        dry_run,
+        lambda answer: Deleted(answer.done, answer.asked + len(answer.left)),
+    )
 
 
 @overload

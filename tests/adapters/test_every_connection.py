@@ -14,6 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from supervisor import (
     answer_step,
     cancel_jobs,
+    delete_jobs,
     enqueue,
     enqueue_batch,
     enqueue_many,
@@ -117,6 +118,7 @@ def commands(conn: Any, _: Write) -> Script:
     assert (yield retry_jobs(conn, kind="k", status="cancelled")) == (3, 2)
     assert (yield retry_jobs(conn, [999])) == (0, 0)
     assert (yield release_order(conn, jobs)) == 0
+    assert (yield delete_jobs(conn, status="cancelled")) == (2, 0)
     with pytest.raises(InvalidJob, match="jobs"):
         yield cancel_jobs(conn, [None])
 

@@ -16,10 +16,13 @@ from supervisor.cli.selection import option_of
 from supervisor.control.jobs import COMMANDS
 from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS
-from tests.django.test_admin import browser  # noqa: F401
+from supervisor.runtime import exit_codes
+from tests.django.test_admin import browser, told  # noqa: F401
+from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import dead, enqueue
+from tests.support.queue import Holder
 
 ADDRESSES = {name: address for address, name in FILTERS.items()}
 
@@ -107,3 +110,48 @@ def test_all_five_have_the_same_filters_and_commands(
     assert db.rows("select kind from supervisor.jobs where run_at > now() + interval '47 h'") == [("rare",)]
     refused = admin.get("/admin/supervisor/job/", {"older_than": "soon"})
     assert (list(refused.context["cl"].result_list), b"Older than is not a length" in refused.content) == ([], True)
+
+
+def test_each_of_them_deletes_only_after_a_question(
+    browser: Any,  # noqa: F811
+    db: Database,
+    cli: Cli,  # noqa: F811
+) -> None:
+    worker, [running] = Holder(db), enqueue(db, "k")
+    worker.claim()
+    ids = enqueue(db, "k", count=6)
+    worker.ack(*worker.claim(6).jobs)
+
+    def left() -> list[int]:
+        return [row[0] for row in db.rows("select id from supervisor.jobs where id <> %s order by id", [running])]
+
+    changer, deleter = browser("view_job", "change_job", "view_queue"), browser("view_job", "delete_job")
+    page = f"/admin/supervisor/job/{ids[0]}/change/"
+    assert changer.post(page, {"_delete": 1, "_sure": 99}).status_code == 403
+    changer.post("/admin/supervisor/job/", {"action": "delete", "_selected_action": ids, "_sure": 99})
+    assert b"Delete this job" in deleter.get(page).content
+    assert b"cannot be undone" in deleter.post(page, {"_delete": 1}).content
+    asked = deleter.post("/admin/supervisor/job/", {"action": "delete", "index": 0, "_selected_action": ids[1:2]})
+    assert left() == ids
+    assert told(deleter, f"job/{ids[0]}/change/", _delete=1, _sure=ids[0]) == ["Deleted: 1"]
+    assert told(deleter, "job/", **dict(asked.context["fields"]), _sure=asked.context["upto"]) == ["Deleted: 1"]
+
+    cli("jobs", "delete", "--kind", "k").refused(exit_codes.USAGE, "5 jobs", "--yes")
+    assert cli("jobs", "delete", str(ids[2]), "--dry-run", "--json").document["deleted"] == 1
+    assert left() == ids[2:]
+    ran = cli("jobs", "delete", str(ids[2]), str(running))
+    assert (ran.code, ran.out) == (exit_codes.FAILED, "1 deleted\n")
+    assert f"left alone: job {running}: still running" in ran.err
+
+    with Dashboard(db) as dashboard:
+        assert "This cannot be undone" in dashboard.get(f"/jobs/{ids[3]}").text
+        after = dashboard.order(order="delete", id=ids[3], back="").headers["location"]
+        assert "1 job deleted." in dashboard.get(after).text
+        question = dashboard.json("/jobs/all?order=delete&kind=k")
+        assert (question["matching"], left()) == (3, ids[4:])
+        later = enqueue(db, "k")
+        assert (
+            "1 job left alone: still running"
+            in dashboard.get(dashboard.order(question["next"]).headers["location"]).text
+        )
+    assert left() == later

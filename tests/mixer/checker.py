@@ -48,6 +48,8 @@ class Checker:
         self._cancelled, self._moved, self._retried, self._released = (
             commands.get(name, {}) for name in ("cancel", "reschedule", "retry", "release")
         )
+        self._deleted = commands.get("delete", {})
+        self._cancelled, self._released = {**self._deleted, **self._cancelled}, {**self._deleted, **self._released}
         self._ends = {end.job: end for end in ledger.ends}
         self._claims = _grouped(ledger.claims, lambda claim: claim.job)
         replaced = {one.id for one in asked if not one.created and one.option("on_conflict") == "replace"}
@@ -78,7 +80,11 @@ class Checker:
                 None: act not in ("fail", "cancel"),
                 "operator": end.job in self._cancelled,
                 "expired": one.option("start_within") is not None,
-                "parent": bool(one.option("after")) and one.option("after_failed") == "cancel",
+                "parent": (bool(one.option("after")) and one.option("after_failed") == "cancel")
+                or (
+                    one.option("after_failed") != "run"
+                    and any(job in self._deleted for job in one.option("after") or ())
+                ),
                 "attempts": act in ("fail", "flaky", "refused", "away") or one.option("timeout") is not None,
                 "no_retry": act in ("fail", "flaky"),
                 "cancel": act == "cancel",
@@ -146,7 +152,8 @@ class Checker:
         """A job is claimed only after its parents have ended, and are done unless it says otherwise."""
         for job, one in self._simple.items():
             for parent in one.option("after") or ():
-                if job in self._claims and parent in self._simple:
+                known = self._deleted.get(parent, math.inf) > one.answered_at  # else it counts as done
+                if job in self._claims and parent in self._simple and known:
                     first, end = self._claims[job][0], self._ends[parent]
                     allowed = end.status == "done" or one.option("after_failed") == "run"
                     yield _unless(allowed and first.began >= self._let_go(parent), first, "ran in spite of", end)
@@ -156,7 +163,10 @@ class Checker:
         once = [one for one in self._asked if one.kind == "mix.once" and one.created]
         for jobs in _grouped(once, lambda one: one.option("unique_key")).values():
             for first, second in pairwise(jobs):
-                yield _unless(second.answered_at - first.at >= first.option("unique_for"), second, "beside", first)
+                freed = self._deleted.get(first.id or 0, math.inf) <= second.answered_at
+                yield _unless(
+                    freed or second.answered_at - first.at >= first.option("unique_for"), second, "beside", first
+                )
 
     def _claimed(self) -> list[tuple[Claim, Asked]]:
         return [(claim, self._asked[claim.n]) for claim in self._ledger.claims if claim.n is not None]

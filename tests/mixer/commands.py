@@ -16,6 +16,7 @@ NARROW: Final = 2
 
 _QUEUED: Final = "select id from supervisor.job"
 _DEAD: Final = "select id from supervisor.dead_letter where finished_at > now() - interval '20 s'"
+_LATEST: Final = "select id from supervisor.jobs order by finished_at desc nulls first, id desc limit 40"
 _HOLDING: Final = "select job_id from supervisor.gated where gate = 9 and ordering_hold and ordering_key is not null"
 _ORPHANS: Final = """
 select distinct l.child from supervisor.job_after l
@@ -26,6 +27,7 @@ _FOR_JOBS: Final = {
     "cancel": (_QUEUED, "select id from supervisor.cancel_job(%s)"),
     "reschedule": (_QUEUED, "select id from supervisor.reschedule_job(%s, p_delay => random() * interval '1 s')"),
     "retry": (_DEAD, "select supervisor.retry_job(%s)"),
+    "delete": (_LATEST, "select id from supervisor.delete_job(%s) where deleted"),
     "release": (_HOLDING, "select supervisor.release_order(%s)"),
 }
 _OTHERS: Final = {

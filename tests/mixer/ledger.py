@@ -1,4 +1,7 @@
-"""What has really happened: each claim with its keys and its end, noted by a trigger in the claim's own transaction."""
+"""What has really happened: each claim with its keys and its end, noted by a trigger in the claim's own transaction.
+
+Another trigger keeps the ends of jobs that are deleted.
+"""
 
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -27,6 +30,16 @@ create trigger mixer_lease before update on supervisor.job for each row
   when ((old.lease is null) <> (new.lease is null)) execute function mixer_note();
 create trigger mixer_end before delete on supervisor.job for each row
   when (old.lease is not null) execute function mixer_note();
+create table mixer_removed as select id, status, reason, finished_at, attempts, max_attempts, last_error, headers, tags
+  from supervisor.dead_letter;
+create function mixer_keep() returns trigger language plpgsql security definer as $$ begin
+    delete from public.mixer_removed where id = old.id;
+    insert into public.mixer_removed
+    select * from jsonb_populate_record(null::public.mixer_removed, '{"status": "done"}' || to_jsonb(old));
+    return null;
+end $$;
+create trigger mixer_keep after delete on supervisor.dead_letter for each row execute function mixer_keep();
+create trigger mixer_keep after delete on supervisor.history for each row execute function mixer_keep();
 """
 
 
@@ -77,7 +90,10 @@ def read(db: Database) -> Ledger:
     )
     ends = db.rows(
         "select id, (headers ->> 'n')::int, status, reason, extract(epoch from finished_at)::float8, attempts,"
-        " max_attempts, coalesce(w.count, 0), left(last_error, 200), tags from supervisor.jobs j"
+        " max_attempts, coalesce(w.count, 0), left(last_error, 200), tags from ("
+        "   select id, status, reason, finished_at, attempts, max_attempts, last_error, headers, tags"
+        "     from supervisor.jobs"
+        "   union all select r.* from mixer_removed r join supervisor.deleted_job using (id)) j"
         " left join (select job_id, count(*) from mixer_written group by 1) w on w.job_id = j.id"
         " where finished_at is not null"
     )

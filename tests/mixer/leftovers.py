@@ -18,7 +18,7 @@ NOT_OF_JOBS: Final = (
     "history", "history_default", "jobs", "tally", "run_stats", "session", "look", "lane", "parent", "waiting", "queue",
     "place", "pace", "schedule", "schedule_version", "handler", "handler_version", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
-    "outbox_handover", "inbox", "inbox_received", "inbox_parked",
+    "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job",
 )  # fmt: skip
 """The history, figures, settings, processes and events: no job leaves anything to be cleared away in them."""
 

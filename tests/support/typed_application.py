@@ -31,6 +31,7 @@ from supervisor import (
     Unavailable,
     answer_step,
     cancel_jobs,
+    delete_jobs,
     enqueue,
     enqueue_batch,
     enqueue_many,
@@ -179,6 +180,7 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     cancel_jobs(sync, kind="send", force=True)
     retry_jobs(sync, [7], from_step="charge")
     await release_order(aio, [7])
+    assert_type(delete_jobs(sync, key="customer:7").running, int)
     assert_type((await reschedule_jobs(aio, queue="bulk", in_=60)).rescheduled, int)
     assert_type(await get_job(aio, 7), JobInfo | None)
     assert_type(list_jobs(sync, status=["dead", "waiting"], payload_contains={"user": 7}), JobList)

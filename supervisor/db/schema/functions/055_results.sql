@@ -133,7 +133,10 @@ begin
                   from {schema}.result r where r.job_id = await_results.id and r.expires_at > clock_timestamp()
                 union all
                 select 'done', null, h.result_until, null, h.last_error, h.attempts, 4
-                  from {schema}.history h where h.id = await_results.id) s
+                  from {schema}.history h where h.id = await_results.id
+                union all  -- a caller that has seen the job takes it for done if it is nowhere to be found
+                select 'cancelled', null, null, 'deleted', null, null, 5
+                  from {schema}.deleted_job x where x.id = await_results.id and x.cancelled) s
          order by s.rank limit 1;
         busy := false;
         if status in ('queued', 'running') then

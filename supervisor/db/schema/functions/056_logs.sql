@@ -1,11 +1,12 @@
 -- store_logs: store what runs have logged so far, and remove the oldest logs of jobs that have too many.
 --
 -- It checks no lease: what a run logged after it had lost its job is worth reading, and each run has a row of its own.
--- It may be sent again, and may arrive late: a log is never replaced by an earlier state of it.
+-- It may be sent again, and may arrive late: a log is never replaced by an earlier state of it. Logs of deleted jobs
+-- are dropped.
 --
 -- Params   p_worker: its name. p_for_s: how many seconds the logs are kept. p_most: how many runs of one job are kept.
 --          The arrays have one length, and name each run once.
--- Locks    rows of run_log only. Those of other workers with SKIP LOCKED.
+-- Locks    rows of run_log, those of other workers with SKIP LOCKED. It waits for transactions that delete jobs.
 -- Index    run_log_pkey.
 create or replace function {schema}.store_logs(
     p_worker text, p_for_s float8, p_most integer,
@@ -15,9 +16,11 @@ language plpgsql {pinned_scans} as $fn$
 declare
     v_id bigint;
 begin
+    perform pg_advisory_xact_lock_shared(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
     insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, worker, expires_at)
     select r.*, p_worker, clock_timestamp() + make_interval(secs => p_for_s)
-      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines) r
+      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines) as r (id)
+     where not exists (select from {schema}.deleted_job x where x.id = r.id offset 0)
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
      where l.logged <= excluded.logged;

@@ -1,0 +1,144 @@
+-- Erasing jobs. A table that gets rows of jobs needs a line in delete_job; tests/db/test_delete.py searches all tables.
+
+-- release_waiting: decide about the jobs that wait for these, which are being deleted. Internal; called by delete_job.
+--
+-- Parents  To the gate, a parent that is nowhere to be found is done. So a child is cancelled if its parent was not done,
+--          unless it runs whatever has become of its parents.
+-- Gathers  Without its link a member counts as gone, not as done. The gather fails with that when the others have ended.
+-- Locks    the jobs that wait at the gate, as for any change of their links (046_gate.sql).
+create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    r record;
+begin
+    perform from {schema}.job j
+     where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
+     order by j.id for update;
+    for r in
+        with gone as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
+        select g.child, g.failed = 'gather' as gathers,
+               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as lost
+          from gone g where g.child <> all (p_ids) group by 1, 2
+    loop
+        continue when not exists (select from {schema}.job j where j.id = r.child);
+        if r.lost is not null then
+            perform {schema}.cancel_child(r.child, format('job %s, which this one waited for, was deleted', r.lost));
+        else
+            insert into {schema}.gate_note (gate, key)
+            values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
+            perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
+        end if;
+    end loop;
+end
+$fn$;
+
+-- forget_notes: remove the notes that name deleted jobs, or keys that only they had. Internal; called by delete_job.
+--
+-- Params   p_gates: the rows that the jobs had in gated.
+-- Keys     A job that is enqueued now may have its gate checked before this commits, while the deleted job still holds
+--          the key. So a note that is due is removed only under the lock of its key, which puts that check off. The
+--          server's table of locks has a fixed size, so a transaction takes few. Supervisors take the other notes at once.
+-- Index    none: all notes are read.
+create or replace function {schema}.forget_notes(p_ids bigint[], p_gates {schema}.gated[]) returns void
+language plpgsql set plan_cache_mode = force_custom_plan as $fn$
+declare
+    v_room   integer := 200 - (select count(*) from pg_locks l where l.pid = pg_backend_pid() and l.locktype = 'advisory');
+    v_locked text[];
+    v_unused text[];
+begin
+    with keys as materialized (
+        select distinct k.gate, k.key from unnest(p_gates) g
+         cross join lateral (values ({order_gate}, g.ordering_key), ({concurrency_gate}, g.concurrency_key),
+                                    ({rate_gate}, g.rate_key)) as k (gate, key)
+         where k.key is not null)
+    select array(select k.gate || ':' || k.key from keys k),
+           array(select k.gate || ':' || unnest({schema}.lock_keys(k.gate, array[k.key]))
+                   from (select * from keys limit greatest(v_room, 0)) k)
+      into v_unused, v_locked;
+    delete from {schema}.gate_note n where n.ctid = any (array(
+        select x.ctid from {schema}.gate_note x
+         where case when x.gate in ({parents_gate}, {start_gate}, {turn_gate}) then split_part(x.key, ':', 1) = any (p_ids::text[])
+                    when x.gate = {step_gate} then left(x.key, 2) <> 's:' and substr(x.key, 3) = any (p_ids::text[])
+                    when x.gate || ':' || x.key <> all (v_unused) then false
+                    when x.at <= clock_timestamp() and x.gate || ':' || x.key <> all (v_locked) then false
+                    when x.gate = {order_gate}
+                    then not exists (select from {schema}.gated g where g.gate = {order_gate} and g.ordering_key = x.key offset 0)
+                    when x.gate = {concurrency_gate}
+                    then not exists (select from {schema}.gated g where g.gate = {concurrency_gate} and g.concurrency_key = x.key offset 0)
+                    else not exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = x.key offset 0) end
+           for update skip locked));
+end
+$fn$;
+
+-- delete_job: erase jobs in any state but running, with their steps, logs, results and errors. A command of operators.
+--
+-- A queued job is cancelled first, with all that follows from that. Only the id stays, in deleted_job.
+-- Returns  each id of which anything was found. deleted is false if the job runs, or was retried during the call. Then it
+--          is left as it is.
+-- Locks    the lock that store_logs shares, until the commit: no log is stored that the last statement does not see.
+--          Then queued jobs, as cancel_job does, and dead letters. It can deadlock as cancel_job can.
+-- Rights   as retry_job.
+create or replace function {schema}.delete_job(p_ids bigint[]) returns table (id bigint, deleted boolean)
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+#variable_conflict use_column
+declare
+    v_queued bigint[];
+    v_buried bigint[];
+    v_left   bigint[];
+    v_ids    bigint[];
+    v_gates  {schema}.gated[];
+    v_noted  boolean;
+begin
+    if current_setting('transaction_isolation') <> 'read committed' then
+        raise exception 'delete_job needs READ COMMITTED, not %: it must see all that a job has written',
+                        current_setting('transaction_isolation') using errcode = 'QS002';
+    end if;
+    perform pg_advisory_xact_lock(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
+    select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or q.start_by is not null or q.fair_key is not null)
+      into v_queued, v_noted
+      from (select j.id, j.gated, j.start_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
+             order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id for update) q;
+    v_buried := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update);
+    -- One statement reads all tables, because jobs that are not locked may move between them.
+    with living as (
+        select j.id from {schema}.job j where j.id = any (p_ids)
+         union all select d.id from {schema}.dead_letter d where d.id = any (p_ids)),
+    busy as (select l.id from living l except select unnest(v_queued || v_buried))
+    select array(select b.id from busy b),
+           array(select l.id from living l
+                  union select h.id from {schema}.history h where h.id = any (p_ids)
+                  -- These may outlast the history.
+                  union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
+                  union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
+                  union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
+                  union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
+                 except select b.id from busy b)
+      into v_left, v_ids;
+    v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
+
+    perform {schema}.release_waiting(v_ids, v_queued || v_buried);
+    perform {schema}.cancel_job(v_queued, null);
+    with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error),
+    done as (delete from {schema}.history h where h.id = any (v_ids) returning h.last_error)
+    update {schema}.need n set error = null  -- a need quotes the error of one of its jobs
+     where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all table done) e);
+    perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
+    delete from {schema}.result r where r.job_id = any (v_ids);
+    delete from {schema}.run_log l where l.job_id = any (v_ids);
+    delete from {schema}.failed_job f where f.job_id = any (v_ids);
+    delete from {schema}.need_job w where w.job_id = any (v_ids);
+    delete from {schema}.unique_hold u where u.job_id = any (v_ids);
+    if v_noted or v_gates <> '{}' then
+        perform {schema}.forget_notes(v_ids, v_gates);
+    end if;
+
+    delete from {schema}.deleted_job x where x.id = any (array(
+        select o.id from {schema}.deleted_job o where o.at < now() - interval '7 days' order by o.at limit 10000));
+    insert into {schema}.deleted_job (id, cancelled)
+    select i.id, i.id = any (v_queued) or exists (select from {schema}.awaited a where a.job_id = i.id offset 0)
+      from unnest(v_ids) as i (id)
+        on conflict do nothing;
+    return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_left) as i (id) order by 1;
+end
+$fn$;

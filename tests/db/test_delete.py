@@ -1,0 +1,224 @@
+"""Deleting a job leaves nothing of it in any table, frees what it held, and misleads none who wait for it."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import psycopg
+import pytest
+from cryptography.fernet import Fernet
+
+from supervisor import delete_jobs, enqueue, result_of
+from supervisor.db.queries.steps import Wait
+from supervisor.db.schema.roles import TABLES
+from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
+from supervisor.runtime import encryption
+from tests.db.test_reading import finished
+from tests.support import jobs, logins
+from tests.support.database import Database
+from tests.support.logs import store_log
+from tests.support.queue import Holder, stored
+from tests.support.waiting import wait_until
+
+MARK = "ann@example.org"
+
+
+def marked(db: Database) -> set[str]:
+    """The tables in which MARK occurs."""
+    found = "select exists (select from supervisor.{} x where strpos(x::text, %s) > 0)"
+    return {table for table in TABLES if table != "jobs" and db.value(found.format(table), [MARK])}
+
+
+def naming(db: Database) -> set[str]:
+    """The tables that have a row of any job."""
+    tables = db.rows(
+        "select table_name from information_schema.columns"
+        " where table_schema = 'supervisor' and column_name in ('job_id', 'child')"
+    )
+    every = ["jobs", "gate_note", *(table for (table,) in tables)]
+    return {table for table in every if db.value(f"select exists (select from supervisor.{table})")}
+
+
+def check_gates(db: Database) -> None:
+    while db.value("select looked from supervisor.pass_notes('-infinity', 1000)"):
+        pass
+
+
+def add(db: Database, **options: Any) -> int:
+    return enqueue(db.connect(), "k", {"to": MARK}, headers={"to": MARK}, tags=[MARK], **options).id
+
+
+@pytest.mark.pg("15", "18")
+def test_nothing_of_a_job_stays_in_any_table(db: Database) -> None:
+    worker = Holder(db)
+    done = add(db, unique_key=f"u{MARK}", unique_for=3600, unique_states=["queued", "running", "done"])
+    finished(db, done, f'"{MARK}"')
+    dead = add(db, ordering_key=f"o{MARK}", on_dead="hold", max_attempts=1)
+    check_gates(db)
+    worker.settle(worker.claim().jobs, "failed", error=f"ValueError: {MARK}")
+    asleep = add(db)
+    worker.wait(worker.claim().jobs[0], Wait(MARK, 1, 1, "signal", None, MARK))
+    lacking = add(db)
+    db.execute("update supervisor.job set last_error = %s where id = %s", [f"Away: {MARK}\nmore", lacking])
+    db.execute("select supervisor.wait_for_need(j, 'mail', true, null) from supervisor.job j where id = %s", [lacking])
+    check_gates(db)
+    db.execute("update supervisor.need set error = %s", [f"Away: {MARK}"])
+    db.execute("delete from supervisor.gate_note where gate = 7")  # it is the need's, not the job's
+    add(db, after=[dead], start_within=3600)
+    add(db, concurrency_key=f"c{MARK}", concurrency_limit=1, fair_key=MARK, in_=3600)
+    add(db, rate_key=f"r{MARK}", rate_limit=1, rate_period=60, in_=3600)
+    for job in (done, dead, asleep):
+        store_log(db, job, [MARK])
+    assert marked(db) >= {
+        "job", "dead_letter", "history", "failed_job", "result", "run_log", "step", "gated", "gate_note", "need",
+        "unique_hold",
+    }  # fmt: skip
+
+    with psycopg.connect(logins.as_login(db, db.conninfo, "operator"), autocommit=True) as operator:
+        assert delete_jobs(operator, payload_contains=MARK, dry_run=True) == (7, 0)
+        assert delete_jobs(operator, tags=MARK) == (7, 0)
+
+    store_log(db, done, [MARK], attempt=2)  # workers send logs a moment after the run
+    assert (marked(db), naming(db)) == (set(), set())
+    assert enqueue(worker.conn, "k", unique_key=f"u{MARK}").created
+
+
+def test_other_jobs_keep_all_that_is_theirs(db: Database) -> None:
+    kept = add(db)
+    finished(db, kept, "1")
+    store_log(db, kept, [MARK])
+    keys: dict[str, Any] = {"concurrency_key": "c", "concurrency_limit": 1, "in_": 3600, "start_within": 60}
+    add(db, **keys)
+    before = marked(db), naming(db), db.rows("select * from supervisor.jobs order by id")
+    assert delete_jobs(db.connect(), [add(db, **keys), 999]) == (1, 0)
+    assert (marked(db), naming(db), db.rows("select * from supervisor.jobs order by id")) == before
+    assert db.rows("select distinct gate from supervisor.gate_note order by 1") == [(3,), (6,)]
+
+
+def test_what_outlasts_the_history_is_deleted_by_id(db: Database) -> None:
+    job = add(db)
+    finished(db, job, f'"{MARK}"')
+    db.execute("delete from supervisor.history")
+    store_log(db, job, [MARK])
+    assert marked(db) == {"result", "run_log"}
+    assert [delete_jobs(db.connect(), job) for _ in range(2)] == [(1, 0), (0, 0)]
+    assert naming(db) == set()
+
+
+def test_a_running_job_is_left_alone_and_one_that_has_lost_its_lease_writes_nothing(db: Database) -> None:
+    worker, job = Holder(db), add(db)
+    [run] = worker.claim().jobs
+    for dry_run in (True, False):
+        assert delete_jobs(worker.conn, kind="k", dry_run=dry_run) == (0, 1)
+    assert (stored(db, job)["status"], stored(db, job)["cancel_at"]) == ("running", None)
+    db.execute("update supervisor.job set lease = null")
+    assert delete_jobs(worker.conn, job) == (1, 0)
+    worker.settle(run, "failed", error=MARK)
+    worker.ack(run, keep=2)
+    store_log(db, job, [MARK])
+    assert (marked(db), naming(db)) == (set(), set())
+
+
+def test_a_log_that_is_sent_during_the_delete_is_dropped(db: Database) -> None:
+    job, other = add(db), add(db)
+    conn = db.connect(autocommit=False)
+    delete_jobs(conn, job)
+    sender = threading.Thread(target=lambda: [store_log(db, one, [MARK]) for one in (job, other)])
+    sender.start()
+    with db.connect() as watcher:
+        wait_until(lambda: watcher.execute("select from pg_locks where not granted").rowcount, 10, "the log waits")
+    conn.commit()
+    sender.join(30)
+    assert db.rows("select job_id from supervisor.run_log") == [(other,)]
+
+
+@pytest.mark.parametrize("status", ["queued", "dead", "done"])
+def test_children_go_on_only_if_they_would_have(status: str, db: Database) -> None:
+    worker, parent = Holder(db), add(db, max_attempts=1)
+    children = [add(db, after=[parent], after_failed=failed) for failed in ("hold", "cancel", "run")]
+    check_gates(db)
+    if status == "done":
+        worker.ack(*worker.claim().jobs)
+    elif status == "dead":
+        worker.settle(worker.claim().jobs, "failed", error="no")
+    assert delete_jobs(worker.conn, parent) == (1, 0)
+    check_gates(db)
+    assert worker.claim(9).ids == (children if status == "done" else children[2:])
+    if status != "done":
+        why = f"job {parent}, which this one waited for, was deleted"
+        assert db.rows("select status, last_error from supervisor.dead_letter") == [("cancelled", why)] * 2
+
+
+@pytest.mark.parametrize("done", [False, True])
+def test_a_gather_wakes_up_and_finds_its_member_gone(done: bool, db: Database) -> None:
+    worker, job = Holder(db), add(db)
+    [run] = worker.claim().jobs
+    member = add(db)
+    worker.wait(run, Wait("all", 1, 1, "jobs", None, None), [member])
+    check_gates(db)
+    if done:
+        worker.ack(*worker.claim().jobs)
+    assert delete_jobs(worker.conn, member) == (1, 0)
+    check_gates(db)
+    assert worker.claim(9).ids == [job]
+    assert db.rows("select status, value from supervisor.gathered_ends(%s, %s::bigint[])", [job, [member]]) == [
+        (None, None)
+    ]
+
+
+@pytest.mark.parametrize("key", [{"ordering_key": "o"}, {"concurrency_key": "c", "concurrency_limit": 1}], ids=str)
+@pytest.mark.parametrize("late", [False, True])
+def test_the_next_job_gets_the_key_even_if_it_comes_during_the_delete(key: Any, late: bool, db: Database) -> None:
+    holder, conn = add(db, **key), db.connect(autocommit=False)
+    following = [] if late else [add(db, **key)]
+    check_gates(db)
+    delete_jobs(conn, holder)
+    following = following or [add(db, **key)]
+    check_gates(db)
+    conn.commit()
+    db.execute("update supervisor.gate_note set at = now()")
+    check_gates(db)
+    assert Holder(db).claim(9).ids == following
+
+
+def test_a_caller_that_waits_does_not_take_the_job_for_done(db: Database) -> None:
+    done = add(db)
+    finished(db, done, "1")
+    queued = add(db)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(result_of, db.connect(), queued, timeout=30)
+        db.wait_for("select count(*)::int from supervisor.awaited", 1)
+        assert delete_jobs(db.connect(), [done, queued]) == (2, 0)
+        with pytest.raises(JobCancelled, match="deleted"):
+            waiting.result(30)
+    with pytest.raises(JobUnknown):
+        result_of(db.connect(), done, timeout=30)
+
+
+def test_many_keys_in_one_transaction_take_few_locks(db: Database) -> None:
+    jobs.enqueue_all(db, [{"kind": "k", "ordering_key": f"{MARK}{n}"} for n in range(1200)])
+    conn = db.connect(autocommit=False)
+    assert delete_jobs(conn, kind="k") == (1200, 0)
+    assert conn.execute("select from pg_locks where pid = pg_backend_pid() and locktype = 'advisory'").rowcount <= 200
+    conn.commit()
+    check_gates(db)
+    assert marked(db) == set()
+
+
+def test_what_cannot_be_done_right_is_refused(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    job, conn = add(db), db.connect()
+    for role in ("producer", "worker", "reader"):
+        login = psycopg.connect(logins.as_login(db, db.conninfo, role), autocommit=True)
+        with login, pytest.raises(psycopg.errors.InsufficientPrivilege):
+            delete_jobs(login, job)
+    with pytest.raises(InvalidJob, match="or a filter"):
+        delete_jobs(conn, key=None)
+    conn.execute("set default_transaction_isolation = 'repeatable read'")
+    with pytest.raises(psycopg.Error, match="needs READ COMMITTED"):
+        delete_jobs(conn, job)
+    for name in ("_keyring", "_is_read"):  # so that they are put back
+        monkeypatch.setattr(encryption, name, None)
+    encryption.use(Fernet.generate_key().decode())
+    with pytest.raises(InvalidJob, match="jobs would be missed"):
+        delete_jobs(conn, payload_contains=MARK)
+    assert db.statuses() == {"queued": 1}
