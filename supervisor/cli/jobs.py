@@ -43,6 +43,7 @@ def list_(
     from supervisor.cli.common import connection, load
     from supervisor.control import paging
     from supervisor.control.selection import select
+    from supervisor.control.story import status_word
 
     wanted = chosen(filters, select)
     settings = load(database_url=database_url, schema=schema)
@@ -70,7 +71,7 @@ def list_(
             kind.append(f"\n{name.replace('_', ' ')}: {output.clean(', '.join(texts))}", "dim")
         table.add_row(
             str(row.id),
-            output.status_cell(row.status),
+            output.status_cell(status_word(row.status, row.waiting)),
             output.cell(row.queue),
             kind,
             str(row.priority),
@@ -207,13 +208,17 @@ def _show(
     from rich.text import Text
 
     from supervisor.cli import output
+    from supervisor.control.story import status_word
     from supervisor.model.forecast import words
 
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
     why = f" ({output.clean(row['reason'])})" if row["reason"] else ""
-    grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", output.status_cell(row["status"]), why))
+    status = output.status_cell(status_word(row["status"], row["waiting"]))
+    grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, why))
+    if row["parent"] is not None:
+        grid.add_row("parent", f"job {row['parent']}")
     grid.add_row("kind", output.cell(row["kind"], "bold"))
     grid.add_row("queue", Text(f"{output.clean(row['queue'])}, priority {row['priority']}"))
     grid.add_row("attempts", f"{row['attempts']} of {row['max_attempts']}")

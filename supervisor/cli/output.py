@@ -43,6 +43,7 @@ __all__ = [
 
 STYLES = {
     "queued": "cyan",
+    "waiting": "magenta",
     "running": "blue",
     "done": "green",
     "dead": "bold red",

@@ -26,7 +26,7 @@ def story(
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
-    from supervisor.control.story import tell
+    from supervisor.control.story import status_word, tell
     from supervisor.db.queries import operator as operator_sql
 
     settings = load(database_url=database_url, schema=schema)
@@ -40,16 +40,16 @@ def story(
     if as_json:
         output.print_json(made.document())
     else:
-        _show(output.console(), made)
+        _show(output.console(), made, status_word(row["status"], row["waiting"]))
 
 
-def _show(out: Console, story: Story) -> None:
+def _show(out: Console, story: Story, status: str) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
     from supervisor.runtime.formatting import clean, length
 
-    title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(story.status), "  ", clean(story.kind))
+    title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))
     out.print(title)
     table = output.table("", ("at", "after", "what happened"), right=("after",), fold=("what happened",))
     table.title = None

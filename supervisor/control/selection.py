@@ -18,14 +18,17 @@ from datetime import timedelta
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
 
 from supervisor.db.queries.failures import check_failure
+from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import check_seconds
 from supervisor.model.options import check_tags
 from supervisor.model.payload import check_key, check_name, check_text, encode_value
+from supervisor.model.steps import WAITS
 from supervisor.runtime.durations import seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
+_AWAITED: Final = (*WAITS, *GATES)
 _MOST_BYTES: Final = 100_000
 _MOST_AGE_S: Final = 100 * 366 * 86_400.0
 
@@ -62,6 +65,22 @@ def _text(name: str, value: object) -> str:
     return check_text(name, value, max_bytes=_MOST_BYTES)
 
 
+def _awaited(name: str, value: object) -> object:
+    if value not in _AWAITED:
+        raise InvalidJob(name, f"must be one of {', '.join(_AWAITED)}")
+    return value
+
+
+def _id(name: str, value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**63:
+        raise InvalidJob(name, "must be the id of a job")
+    return value
+
+
+def _read_id(text: str) -> object:
+    return int(text) if text.isascii() and text.isdigit() else text
+
+
 def _contained(name: str, value: object) -> dict[str, object]:
     """A JSON object or array must be contained in the payload. Any other text must occur in it, as it is or escaped.
 
@@ -87,7 +106,7 @@ class JobFilter(TypedDict, total=False):
         StatusWord | Iterable[StatusWord] | None,
         Condition(
             "Only jobs with this status. Of the queued jobs, scheduled ones are due later, and waiting ones wait in a "
-            "step.",
+            "step, at a gate or for a need.",
             lambda name, words: [check_key(name, word).strip().lower() for word in words],
             "STATUS",
             many=True,
@@ -100,6 +119,11 @@ class JobFilter(TypedDict, total=False):
         str | Iterable[str] | None,
         Condition("Only jobs with this tag, or with all of several.", check_tags, "TAG", many=True, address="tag"),
     ]
+    waits_for: Annotated[
+        str | None, Condition(f"Only jobs that wait in such a step or at this gate: {', '.join(_AWAITED)}.", _awaited)
+    ]
+    need: Annotated[str | None, Condition("Only jobs that wait for this need (supervisor needs list).", _text)]
+    parent: Annotated[int | None, Condition("Only jobs that the job with this id has gathered.", _id, "ID", _read_id)]
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
     ]

@@ -73,6 +73,7 @@ class Step:
         by: The database role of the operator who sent the command.
         error: The error as the database keeps it, many lines.
         to_come: Whether the event is in the future.
+        jobs: The first of the jobs that the step has gathered, as in HandlerStep.
     """
 
     at: datetime | None
@@ -84,6 +85,7 @@ class Step:
     by: str | None = None
     error: str | None = None
     to_come: bool = False
+    jobs: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,11 +109,22 @@ class Story:
         return asdict(self)
 
 
+def status_word(status: str, waiting: bool) -> str:
+    """What people read as the status of a job. In SQL and JSON, a waiting job has the status queued."""
+    return "waiting" if waiting else status
+
+
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
     """The story of the job in *row*, a row of the view `jobs`. Events after *now* are in the future."""
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
-    steps = [*_beginning(row), *map(_entry, entries), *_of_handler(row), *_now(row), *_end(row)]
+    steps = [
+        *_beginning(row),
+        *map(_entry, entries),
+        *map(_of_handler, steps_of(row)),
+        *_now(row),
+        *_end(row),
+    ]
     dated = sorted((step for step in steps if step.at is not None), key=lambda step: step.at or now)
     ordered = [step for step in steps if step.at is None] + dated
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
@@ -159,24 +172,24 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     )
 
 
-def _of_handler(row: Mapping[str, Any]) -> Iterator[Step]:
-    """The steps that its handler has begun (docs/durable.md)."""
-    for one in steps_of(row):
-        took = "" if one.took_s is None else f" after {length(one.took_s)}"
-        tries = f", {one.failures} {'try' if one.failures == 1 else 'tries'} failed" if one.failures else ""
-        if one.waits:
-            yield Step(one.began_at, "waiting", f"waits in step {one.name} for {one.text}")
-        elif one.state == "cancelled":
-            yield Step(one.ended_at or one.began_at, "step", f"step {one.name}: cancelled by the handler{took}{tries}")
-        elif one.state == "no value":
-            yield Step(one.ended_at or one.began_at, "step", f"step {one.name}: {one.line}")
-        elif one.state == "done":
-            over = _OVER.get(one.kind, "done")
-            yield Step(one.ended_at, "step", f"step {one.name}: {over}{took}{tries}")
-        elif one.ended_at is not None:
-            yield Step(one.ended_at, "step", f"step {one.name}: failed{took}{tries}", error=one.text or None)
-        else:
-            yield Step(one.began_at, "step", f"step {one.name} began, and has no result{tries}", error=one.text or None)
+def _of_handler(one: HandlerStep) -> Step:
+    """The event for a step that its handler has begun (docs/durable.md)."""
+    took = "" if one.took_s is None else f" after {length(one.took_s)}"
+    tries = f", {one.failures} {'try' if one.failures == 1 else 'tries'} failed" if one.failures else ""
+    if one.waits:
+        return Step(one.began_at, "waiting", f"waits in step {one.name} for {one.text}", jobs=one.jobs)
+    error = None
+    if one.state == "cancelled":
+        text = f": cancelled by the handler{took}{tries}"
+    elif one.state == "no value":
+        text = f": {one.line}"
+    elif one.state == "done":
+        text = f": {_OVER.get(one.kind, 'done')}{took}{tries}"
+    elif one.ended_at is not None:
+        text, error = f": failed{took}{tries}", one.text or None
+    else:
+        text, error = f" began, and has no result{tries}", one.text or None
+    return Step(one.ended_at or one.began_at, "step", f"step {one.name}{text}", error=error, jobs=one.jobs)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,10 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
+from urllib.parse import unquote
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import jobs
+from supervisor.control import jobs, signals
 from supervisor.control.commands import JobCommand
 from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
@@ -31,7 +32,7 @@ from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in jobs.COMMANDS}
-COMMANDS: Final = (*JOB_COMMANDS, "force", "answer")
+COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
@@ -106,6 +107,10 @@ class Done:
         """The result as a message for the operator."""
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
+        if self.command == "signal":
+            if self.taken:
+                return "This signal was sent before, and only the first one counts: nothing was changed."
+            return "The signal was sent to every job that waits for it."
         if self.command in _SCHEDULE_TEXTS:
             return (
                 "Another job holds its unique key: nothing was added." if self.taken else _SCHEDULE_TEXTS[self.command]
@@ -159,6 +164,8 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
     if command == "answer":
         done = await _answer(answers, ids, fields)
+    elif command == "signal":
+        done = await _signal(answers, ids, fields)
     else:
         given = job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
@@ -174,13 +181,7 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
         raise RequestRefused(400, "One job and one of its steps must be chosen.")
-    said: dict[str, Any] = {"again": True}
-    if not fields.get("again"):
-        try:
-            said = {"value": parse_json(fields.get("value", ""), "value")}
-        except InvalidJob as error:
-            such = 'such as null, 17, {"paid": true} or "a text" with its quotes'
-            raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
+    said: dict[str, Any] = {"again": True} if fields.get("again") else {"value": _value(fields.get("value", ""))}
     try:
         known = await answers.pool.command(
             lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **said, schema=schema)
@@ -190,6 +191,29 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
     return Done("answer", done=int(known), missing=int(not known))
+
+
+async def _signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+    """Send the `signal` that a job waits for. Its name is percent-encoded, because browsers change line breaks."""
+    name = unquote(fields.get("signal", ""))
+    if len(ids) != 1 or not name:
+        raise RequestRefused(400, "One job and one of its signals must be chosen.")
+    value = _value(fields.get("value", "").strip() or "null")
+    try:
+        first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
+    except InvalidJob as error:
+        if error.field != "signal":
+            raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
+        raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
+    return Done("signal", done=int(first), taken=int(not first))
+
+
+def _value(text: str) -> object:
+    try:
+        return parse_json(text, "value")
+    except InvalidJob as error:
+        such = 'such as null, 17, {"paid": true} or "a text" with its quotes'
+        raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
 
 
 async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> Done:

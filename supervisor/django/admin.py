@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlencode
 
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
@@ -39,11 +40,11 @@ from supervisor.control import schedules as schedule_commands
 from supervisor.control.commands import JobCommand
 from supervisor.control.jobs import COMMANDS
 from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
-from supervisor.control.story import tell
+from supervisor.control.story import status_word, tell
 from supervisor.db.queries import operator, status
 from supervisor.db.schema import job_columns
 from supervisor.db.sending import ask
-from supervisor.db.statements import queue_schema
+from supervisor.db.statements import queue_schema, render
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
@@ -57,6 +58,8 @@ else:
 
 MOST_COUNTED: Final = 10_000
 _MOST_BYTES: Final = 100_000
+_MOST_STEPS: Final = 100
+_MOST_OF_ERROR: Final = 2_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
 _NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Had ended already"}
 
@@ -166,7 +169,7 @@ class JobListFilter(admin.ListFilter):
 class JobAdmin(QueueAdminBase):
     """The jobs, the latest first."""
 
-    list_display = ("id", "kind_", "queue_", "status", "tries", "run_at", "more", "error")
+    list_display = ("id", "kind_", "queue_", "status_", "tries", "run_at", "more", "error")
     list_display_links = ("id", "kind_")
     list_filter = (JobListFilter,)
     search_fields = ("kind",)
@@ -177,7 +180,13 @@ class JobAdmin(QueueAdminBase):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
         added = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
+        added["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
         return super().get_queryset(request).defer("payload", "headers").annotate(**added)
+
+    @admin.display(description="status")
+    def status_(self, job: Any) -> str:
+        """The status as people read it."""
+        return status_word(job.status, job.waiting).capitalize()
 
     @admin.display(description="more")
     def more(self, job: Job) -> str:
@@ -253,7 +262,8 @@ class JobAdmin(QueueAdminBase):
         """What is shown of one job."""
         shown = [field.name for field in Job._meta.fields if field.name not in ("payload", "headers", "last_error")]
         more = ["more"] if obj is not None and self.more(obj) else []
-        return [name for name in shown if getattr(obj, name, None) not in (None, "")] + [*more, "payload_", "headers_"]
+        filled = [name for name in shown if getattr(obj, name, None) not in (None, "")]
+        return [*("status_" if name == "status" else name for name in filled), *more, "payload_", "headers_"]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """All fields are read-only."""
@@ -299,6 +309,7 @@ def _story(job: Any) -> list[dict[str, Any]]:
     row = operator.show_job(conn, schema, job.pk, most=_MOST_BYTES)
     if row is None:
         return []
+    row["steps"] = operator.job_steps(conn, schema, job.pk, most=_MOST_STEPS, chars=_MOST_OF_ERROR)
     return [
         {"at": step.at, "text": clean(step.text), "error": step.error}
         for step in tell(row, operator.now(conn, schema)).steps
@@ -458,7 +469,11 @@ class QueueAdmin(QueueAdminBase):
 
 def _count(depth: status.QueueDepth, name: str) -> str:
     found = getattr(depth, name)
-    return "?" if found is None else f"{found}{'+' if name in depth.at_least else ''}"
+    text = "?" if found is None else f"{found}{'+' if name in depth.at_least else ''}"
+    if name != "waiting" or text == "0":
+        return text
+    query = urlencode({"queue": depth.queue, "status": name})
+    return format_html('<a href="../job/?{}">{}</a>', query, text)
 
 
 def _limits(depth: status.QueueDepth) -> str:

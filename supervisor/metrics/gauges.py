@@ -53,9 +53,10 @@ _OF_SERVICE: Final = (
 _OF_DATABASE: Final = (
     (
         "queue_jobs",
-        "Jobs by queue and status: due (can run now), scheduled (due later), waiting (at a gate, or in a step without "
-        "a time limit), running, dead. Counting stops at supervisor_queue_jobs_limit for each priority and status, so "
-        "a value at the limit means that many or more. Queues that neither handlers nor settings name are added up as "
+        "Jobs by queue and status: due (can run now), scheduled (due later), waiting (in a step, at a gate, or for a "
+        "need), running, dead. Counting stops at supervisor_queue_jobs_limit for each priority and status, so "
+        "a value at the limit means that many or more. Jobs that wait in a step until a set time share the limit of "
+        "scheduled jobs. Queues that neither handlers nor settings name are added up as "
         "other.",
         ("queue", "status"),
     ),

@@ -10,7 +10,9 @@ from django.test import Client, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
+from tests.db.test_begun import waiting
 from tests.support.database import Database
+from tests.support.queue import Holder
 
 EVIL = "<script>alert(1)</script>"
 
@@ -158,3 +160,17 @@ def test_jobs_are_found_by_their_tags(browser: Any, db: Database) -> None:
     text = browser("view_job").get("/admin/supervisor/job/?tags=vip,eu").content.decode()
     assert "tags: eu, vip" in text
     assert "mail.other" not in text
+
+
+def test_a_job_that_waits_is_called_so_and_its_count_leads_to_it(browser: Any, db: Database) -> None:
+    asleep = waiting(db, Holder(db), "sleep", 3600)
+    enqueue(connection, "other")
+    reader = browser("view_job", "view_queue")
+    link = "job/?queue=default&status=waiting"
+    assert f'<a href="../{html.escape(link)}">1</a>' in reader.get("/admin/supervisor/queue/").content.decode()
+    listed = reader.get(f"/admin/supervisor/{link}")
+    assert [job.pk for job in listed.context["cl"].result_list] == [asleep]
+    assert '<td class="field-status_">Waiting</td>' in listed.content.decode()
+    page = reader.get(f"/admin/supervisor/job/{asleep}/change/").content.decode()
+    assert ">Waiting<" in page
+    assert "waits in step go for" in page

@@ -1,9 +1,11 @@
-"""The page of one job: its payload, its attempts, its log, the worker that runs it, and the possible commands."""
+"""The page of one job: its payload, its story, its log, its parent and children, and the possible commands."""
 
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Final
 
+from supervisor.client.signals import KEPT_S
+from supervisor.control.signals import awaited
 from supervisor.control.story import steps_of, tell
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
@@ -22,6 +24,7 @@ MOST_SHOWN: Final = 256 * 1024
 """A payload or result that takes more bytes in the database is not shown."""
 _MOST_TEXT: Final = 200_000
 _MOST_STEPS: Final = 100
+_MOST_NAMED: Final = 100
 _MOST_OF_VALUE: Final = 160
 _OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
@@ -42,7 +45,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     found = await answers.pool.look(operator_sql.job_steps, job_id, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
     steps = steps_of({**row, "steps": found})
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
-    story = tell(row, datetime.now(UTC))
+    story = tell({**row, "steps": found}, datetime.now(UTC))
+    of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
+    linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
+    linked += [one for one, *_ in (gate and gate.parents) or ()] + ([] if row["parent"] is None else [row["parent"]])
+    names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
     living = row["status"] in ("queued", "running")
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
     return Page(
@@ -54,6 +61,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "gate": None if gate is None else gate._asdict(),
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
+            "signals": awaited(found, datetime.now(UTC)) if living else [],
             "steps_all": found[0]["steps_all"] if found else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
             "forecast": None if will_run is None else will_run._asdict(),
@@ -65,10 +73,13 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),
             "steps": steps,
             "asking": [step for step in steps if step.asks and row["status"] in ("dead", "cancelled")],
-            "waits": [step for step in steps if step.waits],
-            "verdict": story.steps[-1].text if row["reason"] and story.steps else None,
+            "waits": [step for step in steps if step.waits and (row["waiting"] or row["status"] == "running")],
+            "names": names,
+            "gathers": any(step.jobs for step in steps),
+            "signals_kept_s": KEPT_S,
+            "verdict": of_runs[-1].text if row["reason"] else None,
             "bad": _BAD,
-            "errors_shown": any(step.error for step in story.steps),
+            "errors_shown": any(step.error for step in of_runs),
             "payload_shown": row["payload"] is not None,
             "payload_key": key_of(row["payload"]),
             "result_key": key_of(row["result"]),

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from supervisor.dashboard.pages.queues import MINUTES, as_lines, described, hour, known
 from supervisor.dashboard.render import Page
@@ -40,6 +41,8 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
             "due_at_least": any("due" in one.at_least for one in depths),
             "scheduled": sum(one.scheduled for one in depths),
             "scheduled_at_least": any("scheduled" in one.at_least for one in depths),
+            "waiting": sum(one.waiting or 0 for one in depths),
+            "waiting_at_least": any(one.waiting is None or "waiting" in one.at_least for one in depths),
             "running": sum(worker["running"] for one in supervisors for worker in one["workers"]),
             "dead": sum(one.dead for one in depths),
             "dead_at_least": any("dead" in one.at_least for one in depths),
@@ -73,7 +76,11 @@ def _remarks(data: dict[str, Any]) -> Any:
         waits = count(one["due"], "due" in one["at_least"])
         yield {"level": "warn", "text": f"Queue {one['queue']} is paused, and {waits} jobs wait.", "path": "/queues"}
     for one in data["needs"]:
-        yield {"level": "warn", "text": one["words"], "path": "/queues"}
+        yield {
+            "level": "warn",
+            "text": one["words"],
+            "path": f"/jobs?{urlencode({'status': 'waiting', 'need': one['name']})}",
+        }
     late = [one for one in data["queues"] if (one["oldest_due_s"] or 0) >= _LATE_S and not one["paused_at"]]
     for one in late[:3]:
         text = f"In queue {one['queue']} a job has waited for {length(one['oldest_due_s'])}."

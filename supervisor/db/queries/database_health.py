@@ -167,7 +167,7 @@ class Depth:
     """The numbers of jobs of one queue. Every count stops at a limit.
 
     Attributes:
-        waiting: Jobs at a gate. None if counting took too long; the same holds for running.
+        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
         oldest_due_s: How many seconds the first due job has waited.
         oldest_running_s: How many seconds ago the oldest run started.
     """
@@ -244,10 +244,11 @@ async def depths(conn: AsyncConnection, schema: str, *, running_patience_s: floa
         await conn.execute(_PLANS)
         [[lanes]] = await rows(conn, schema, "health_lanes")
         limit = max(LEAST_COUNTED, min(MOST_COUNTED, MOST_COUNTED_IN_ALL // max(1, lanes)))
-        for queue, _, due, scheduled, waited in await rows(conn, schema, "lane_depths", limit=limit):
+        for queue, _, due, later, waited, in_steps, _ in await rows(conn, schema, "lane_depths", limit=limit):
             depth = found[queue]
             depth.due += due
-            depth.scheduled += scheduled
+            depth.scheduled += later - in_steps
+            depth.waiting += in_steps
             if waited is not None:
                 depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
     running: list[Any] | None = None
@@ -259,11 +260,8 @@ async def depths(conn: AsyncConnection, schema: str, *, running_patience_s: floa
             waiting = list(await rows(conn, schema, "waiting_depths", limit=limit))
     for queue, count, since in running or ():
         found[queue].running, found[queue].oldest_running_s = count, since
-    parked: dict[str, int] = {}
     for queue, count in waiting or ():
-        parked[queue] = parked.get(queue, 0) + count
-    for queue in parked:
-        found[queue].waiting = parked[queue]
+        found[queue].waiting += count
     for depth in found.by_queue.values():
         depth.running = depth.running if running is not None else None
         depth.waiting = depth.waiting if waiting is not None else None

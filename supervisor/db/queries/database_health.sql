@@ -1,14 +1,17 @@
--- lane_depths: count the due and the scheduled jobs of each lane, and read how long the first one has waited.
+-- lane_depths: count the jobs of each lane that are due now and later, and read how long the first one has waited.
 --
--- Params   limit: the most due jobs, and the most scheduled jobs, that are counted per lane; a count of limit means "or
+-- Params   limit: the most due jobs, and the most later jobs, that are counted per lane; a count of limit means "or
 --          more".
--- Returns  per lane: queue, priority, due (run_at has come), scheduled (run_at has not come; jobs at gates are not
---          included, see waiting_depths), seconds that the first due job has waited (null: none is due).
+-- Returns  per lane: queue, priority, due (run_at has come), later (run_at has not come; parked jobs are not included,
+--          see waiting_depths), seconds that the first due job has waited (null: none is due), how many of the later
+--          jobs wait in a step, and whether more of these may lie beyond the limit.
 -- Locks    none.
 -- Index    job_lane, from the lane's published low-water mark on. So the cost is at most limit rows per lane, even with
 --          ten million queued jobs, or with dead rows before the mark that an old snapshot keeps.
 select l.queue, l.priority, due.count, later.count,
-       extract(epoch from clock_timestamp() - due.first)::float8
+       extract(epoch from clock_timestamp() - due.first)::float8, later.waiting,
+       later.count = %(limit)s and (later.waiting > 0 or exists (
+           select from {schema}.step s where s.state = 'waiting' order by s.kind, s.began_at offset 0))
   from {schema}.lane l
  cross join lateral (
        select count(*), min(x.run_at) as first from (
@@ -17,15 +20,15 @@ select l.queue, l.priority, due.count, later.count,
               and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
             order by j.run_at, j.id + 0 limit %(limit)s) x) due
  cross join lateral (
-       select count(*) from (
-           select from {schema}.job j
+       select count(*), count(*) filter (where {is_waiting}) as waiting from (
+           select j.id, j.run_at, j.gated from {schema}.job j
             where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at > now()
               and j.run_at < {parked_at}
             order by j.run_at, j.id + 0 limit %(limit)s) x) later
  order by l.queue, l.priority
 
 
--- waiting_depths: count the jobs of each lane that wait at a gate.
+-- waiting_depths: count the jobs of each lane that wait at a gate, for a need, or in a step without a time limit.
 --
 -- Params   limit: the most jobs counted per lane; a count of limit means "or more".
 -- Returns  queue, count. A lane without such jobs is missing.

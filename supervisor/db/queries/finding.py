@@ -45,6 +45,8 @@ class JobRow:
     """What a queued job waits for: a gate, a need, or the kind of a step. None: it may run when it is due."""
     fair_key: str | None = None
     tags: list[str] = field(default_factory=list)
+    waiting: bool = False
+    """Whether it is queued and waits: in a step, at a gate, or for a need."""
 
 
 class Look(NamedTuple):

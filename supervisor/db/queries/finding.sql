@@ -8,7 +8,7 @@ select f.ids, f.edge, f.looked,
           from unnest(f.ids) with ordinality as i (id, place)
          cross join lateral (
                select id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
-                      finished_at, reason, left(last_error, 2000) as last_error, waits_for {added_columns}
+                      finished_at, reason, left(last_error, 2000) as last_error, waits_for {added_columns}, {row_is_waiting} as waiting
                  from {schema}.jobs where id = i.id offset 0) j
          where %(whole)s::boolean)
   from {schema}.find_jobs(%(filter)s::jsonb, %(after)s::bigint, %(upto)s::bigint, %(among)s::bigint[], %(window)s::integer,

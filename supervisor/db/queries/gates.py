@@ -30,10 +30,11 @@ _SOME: Final = 10
 
 
 class Gate(NamedTuple):
-    """The jobs that wait at one gate, up to the limit. `oldest_s` says how long the first of them has been due."""
+    """The jobs that wait at one gate; the first has been due for `oldest_s`. `more`: counting stopped at its limit."""
 
     jobs: int
     oldest_s: float
+    more: bool = False
 
 
 class Gates(NamedTuple):
@@ -135,5 +136,5 @@ def _milliseconds(seconds: float) -> str:
 
 
 def _gates(answer: list[FetchedRow]) -> Gates:
-    found = {name: Gate(jobs, age or 0.0) for name, jobs, age in answer}
+    found = {name: Gate(jobs, age or 0.0, more) for name, jobs, age, more in answer}
     return Gates({gate: found[gate] for gate in GATES}, {kind: found[kind] for kind in WAITS}, found["notes"].oldest_s)

@@ -1,11 +1,11 @@
 -- gates: count the jobs at each gate and those that wait in steps, and read for how long.
 --
--- Params   limit: the most jobs read per gate, and per kind of step; a count of limit means "or more".
+-- Params   limit: the most jobs read per gate, and the most steps read per kind.
 -- Returns  a row per gate (parents, order, concurrency, rate): its name, the count, and seconds since the first of
 --          these jobs was due (0: none is due, null: none waits). A row per kind of step (sleep, signal, jobs): its
---          name, how many such steps wait, and seconds since the first of them began (null: none waits). A step whose
+--          name, how many jobs wait in such steps, and seconds since the first of them began (null: none waits). A step whose
 --          time has come no longer waits. Then a row `notes`: 0, and the seconds for which the oldest note has been
---          overdue (null: none is).
+--          overdue (null: none is). Last in each row: whether the limit was reached.
 -- Locks    none.
 -- Index    gated_order_waiting, gated_concurrency_waiting, gated_rate_waiting, step_waiting from their starts;
 --          job_after_child one entry per child, and gated_pkey; gate_note_pkey from its start. While an old snapshot
@@ -15,29 +15,29 @@ with recursive child as (
     union all
     select (select l.child from {schema}.job_after l where l.child > c.child order by l.child limit 1)
       from child c where c.child is not null)
-select 'parents' as gate, count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8
+select 'parents' as gate, count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
   from (select w.due_at from (select c.child from child c where c.child is not null limit %(limit)s) c
          cross join lateral (
                select g.due_at from {schema}.gated g where g.job_id = c.child and g.gate = {parents_gate} offset 0) w) x
 union all
-select 'order', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8
+select 'order', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
   from (select g.due_at from {schema}.gated g where g.gate = {order_gate} order by g.ordering_key, g.job_id limit %(limit)s) x
 union all
-select 'concurrency', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8
+select 'concurrency', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
   from (select g.due_at from {schema}.gated g where g.gate = {concurrency_gate} order by g.concurrency_key, g.due_at, g.job_id limit %(limit)s) x
 union all
-select 'rate', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8
+select 'rate', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
   from (select g.due_at from {schema}.gated g where g.gate = {rate_gate} order by g.rate_key, g.due_at, g.job_id limit %(limit)s) x
 union all
-select k.kind, w.count, w.oldest_s
+select k.kind, w.count, w.oldest_s, w.more
   from unnest(array['sleep', 'signal', 'jobs']) as k (kind)
  cross join lateral (
-       select count(*), extract(epoch from clock_timestamp() - min(x.began_at))::float8 as oldest_s
-         from (select s.began_at, s.until from {schema}.step s
-                where s.kind = k.kind and s.state = 'waiting' order by s.began_at limit %(limit)s) x
-        where x.until is null or x.until > now()) w
+       select count(distinct x.job_id) filter (where x.waits), count(*) = %(limit)s as more,
+              extract(epoch from clock_timestamp() - min(x.began_at) filter (where x.waits))::float8 as oldest_s
+         from (select s.job_id, s.began_at, s.until is null or s.until > now() as waits from {schema}.step s
+                where s.kind = k.kind and s.state = 'waiting' order by s.began_at limit %(limit)s) x) w
 union all
-select 'notes', 0, extract(epoch from clock_timestamp() - min(x.at))::float8
+select 'notes', 0, extract(epoch from clock_timestamp() - min(x.at))::float8, false
   from (select n.at from {schema}.gate_note n where n.at <= now() order by n.at, n.id limit 1) x
 
 

@@ -10,7 +10,7 @@ statements of workers and parents (worker.py, parent.py); output (cli/, dashboar
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any
@@ -88,6 +88,12 @@ def show_job(conn: Connection, schema: str, job_id: int, *, most: int | None = N
     with conn.cursor(row_factory=dict_row) as cur:
         set_json_loads(read_json, cur)
         return cur.execute(statement("show_job", schema), {"id": job_id, "most": most}).fetchone()
+
+
+def job_names(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:
+    """The kind and the status of those of these jobs that exist, by id."""
+    with conn.cursor(row_factory=dict_row) as cur:
+        return {row["id"]: row for row in cur.execute(statement("job_names", schema), {"ids": sorted(set(ids))})}
 
 
 def job_steps(

@@ -3,7 +3,8 @@
 -- Params   id. most: a payload, headers or a result that take more bytes of storage are left out; null: never.
 -- Returns  one row of the view jobs, with the job's result and the sizes of payload, headers and result. The result is
 --          null if none is kept, or if it is too large; result_bytes tells the two apart. No row if the job never
---          existed, or if the history no longer has it.
+--          existed, or if the history no longer has it. waiting: whether people see it as waiting. parent: the
+--          job that has enqueued it in a gather.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_crashes, suspect, claims,
@@ -11,14 +12,27 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        created_at, run_at, started_at, finished_at, cancel_at, reason, last_error, errors,
        case when %(most)s::integer is null or pg_column_size(payload) <= %(most)s::integer then payload end as payload,
        case when %(most)s::integer is null or pg_column_size(headers) <= %(most)s::integer then headers end as headers,
+       case when headers ->> {parent_header} ~ '^[0-9]{1,18}$' then (headers ->> {parent_header})::bigint end as parent,
        pg_column_size(payload) as payload_bytes, pg_column_size(headers) as headers_bytes,
        waits_for, ordering_key, concurrency_key, rate_key {added_columns}, progress, progress_note, progress_at,
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
-       (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by
+       (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting
   from {schema}.jobs
   left join {schema}.result r on r.job_id = id and r.expires_at > now()
  where id = %(id)s::bigint
+
+
+-- job_names: read what a link to each of these jobs says.
+--
+-- Returns  a row per job that exists: id, kind, status, run_at, and waiting as in show_job.
+-- Locks    none.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+select j.*
+  from unnest(%(ids)s::bigint[]) as i (id)
+ cross join lateral (
+       select id, kind, status, run_at, {row_is_waiting} as waiting
+         from {schema}.jobs where id = i.id offset 0) j
 
 
 -- job_steps: read the steps of one job, for people.

@@ -33,7 +33,7 @@ class QueueDepth:
     """The numbers of jobs of one queue.
 
     Attributes:
-        waiting: Jobs at a gate. None if counting took too long; the same holds for running.
+        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
         oldest_due_s: How many seconds the first due job has waited.
         at_least: The names of the counts that are lower bounds.
     """
@@ -106,14 +106,15 @@ def depths(conn: Connection, schema: str, *, most: int = MOST_COUNTED, running: 
     found: dict[str, QueueDepth] = {}
     with conn.transaction():
         conn.execute(PLANS)
-        for queue, _, due, scheduled, waited in rows_sync(conn, schema, "lane_depths", limit=most + 1):
+        for queue, _, due, later, waited, in_steps, more in rows_sync(conn, schema, "lane_depths", limit=most + 1):
             depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
             depth.due += min(due, most)
-            depth.scheduled += min(scheduled, most)
+            depth.scheduled += min(later - in_steps, most)
+            depth.waiting += min(in_steps, most)
             if waited is not None:
                 depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
-            for name, count in (("due", due), ("scheduled", scheduled)):
-                if count > most and name not in depth.at_least:
+            for name, capped in (("due", due > most), ("scheduled", later > most), ("waiting", more)):
+                if capped and name not in depth.at_least:
                     depth.at_least.append(name)
     if running:
         counts = _patiently(conn, schema, "running_depths", MOST_COUNTED + 1)
@@ -123,7 +124,7 @@ def depths(conn: Connection, schema: str, *, most: int = MOST_COUNTED, running: 
             depth.running = depth.running if counts is not None else None
     parked = _patiently(conn, schema, "waiting_depths", most + 1)
     for depth in found.values():
-        depth.waiting = 0 if parked is not None else None
+        depth.waiting = depth.waiting if parked is not None else None
     for queue, count in parked or ():
         depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
         depth.waiting = (depth.waiting or 0) + min(count, most)

@@ -42,7 +42,9 @@ _NOT_FOR_RETRY: Final = {"run_at", "started_at", "attempts", "crashes", "errors"
 _AS_HISTORY: Final = {
     "priority": "{schema}.own_priority(j.priority)",
     "payload": "case when p_keep > 1 then j.payload end",
-    "headers": "case when p_keep > 1 then j.headers end",
+    # A gathered job always keeps the link to its parent.
+    "headers": "case when p_keep > 1 then j.headers when j.headers ? {parent_header}"
+    " then jsonb_build_object({parent_header}, j.headers -> {parent_header}) end",
     "errors": "nullif(j.errors, '[]')",
 }
 """Columns that history does not copy as they are. `p_keep` is a parameter of each function that ends jobs."""

@@ -21,14 +21,17 @@ create or replace function {schema}.find_jobs(
 ) language plpgsql stable security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_known constant text[] := '{status, at, queue, kind, key, tags, failure, older_than, within, payload_contains, error_contains}';
+    v_known constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent,
+                                 failure, older_than, within, payload_contains, error_contains}';
     v_fits  constant text := $fits$
         ($1 -> 'status' ? x.status
          or x.status = 'queued' and (
                 $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
-             or $1 -> 'status' ? 'waiting' and x.gated
-                and exists (select from {schema}.step s where s.job_id = x.id and s.state = 'waiting' offset 0)))
+                -- A job at a gate that is due later is both scheduled and waiting. One in a step only waits.
+                and (not {is_waiting} or exists (select from {schema}.gated g where g.job_id = x.id and g.gate is not null offset 0)
+                                         and not exists (select from {schema}.step s where s.job_id = x.id and s.state = 'waiting' offset 0))
+             or $1 -> 'status' ? 'waiting' and {is_waiting}))
         and (not $1 ? 'at' or $1 -> 'status' ? 'queued' or x.status = 'queued'
              or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(($1 ->> 'at')::bigint + 1))
         and (not $1 ? 'queue' or x.queue = $1 ->> 'queue')
@@ -37,6 +40,13 @@ declare
                  select from {schema}.gated g
                   where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
         and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
+        and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
+                 exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for' offset 0)
+              or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state = 'waiting'
+                            and (s.until is null or s.until > now()) offset 0)))
+        and (not $1 ? 'need' or exists (
+                 select from {schema}.need_job n where n.job_id = x.id and n.waits and n.need = $1 ->> 'need' offset 0))
+        and (not $1 ? 'parent' or x.id = any ($9))
         and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
         and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
         and (not $1 ? 'within'
@@ -52,12 +62,24 @@ declare
     v_tags  constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
     v_table text;
     v_rare  boolean;
+    v_gathered bigint[];
 begin
     -- A condition that is ignored would let a command reach more jobs.
     if p_filter - v_known <> '{}' then
         raise exception 'these functions do not know the filter %', p_filter - v_known using errcode = '42883';
     end if;
     -- If an index knows which jobs can match, only these are read.
+    if p_filter ? 'parent' then  -- step_pkey, history_id
+        v_gathered := array(
+            select unnest(s.jobs) from {schema}.step s where s.job_id = (p_filter ->> 'parent')::bigint
+             union
+            select unnest(e.jobs) from {schema}.history h cross join lateral json_to_recordset(h.steps) as e (jobs bigint[])
+             where h.id = (p_filter ->> 'parent')::bigint);
+        if p_among is null then
+            execute 'select array(select id from unnest($1) as id where ' || v_next || ')'
+               into p_among using v_gathered, p_after, p_upto, p_window;
+        end if;
+    end if;
     if p_among is null and p_filter ? 'failure' then  -- failed_job_dead
         execute 'select array(select id from unnest($1) as d (dead) cross join lateral (
                      select id from (select f.job_id as id from {schema}.failed_job f where f.failure = $5 and f.dead = d.dead) f
@@ -110,7 +132,7 @@ begin
           from read
     $read$ into ids, edge, looked
     using p_filter, p_after, p_upto, p_window, p_among,
-          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most;
+          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most, v_gathered;
     if cardinality(ids) = p_most then
         edge := ids[p_most];
     end if;

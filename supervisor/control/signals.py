@@ -1,0 +1,55 @@
+"""An operator sends the signal that a job waits for.
+
+A signal cannot be taken back, and only the first one of a name counts. So this refuses one that the job no longer waits
+for, and one that would be stored unencrypted beside encrypted jobs, or with a key that their workers lack.
+
+Elsewhere: signals of applications, which need no job (client/signals.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from supervisor.client.signals import signal
+from supervisor.db.queries import operator as operator_sql
+from supervisor.db.queries import status as status_sql
+from supervisor.errors import InvalidJob
+from supervisor.runtime import encryption
+
+if TYPE_CHECKING:
+    from psycopg import Connection
+
+
+def awaited(steps: Iterable[Mapping[str, Any]], now: datetime) -> list[str]:
+    """The names of the signals that would come in time for *steps*, as `job_steps` returns them."""
+    waits = (step for step in steps if step["state"] == "waiting" and (step["until"] is None or step["until"] > now))
+    return list(dict.fromkeys(step["signal"] for step in waits if step["signal"]))
+
+
+def send_awaited(conn: Connection, schema: str, job_id: int, name: str, value: object = None) -> bool:
+    """Send the signal *name* if this job waits for it. It reaches every job that waits for this name.
+
+    Returns:
+        Whether this is the first signal of this name. A later one changes nothing.
+
+    Raises:
+        InvalidJob: Nothing was sent. The field is `value` for a bad value, and `signal` for any other cause.
+    """
+    row = operator_sql.show_job(conn, schema, job_id)
+    steps = operator_sql.job_steps(conn, schema, job_id, chars=0)
+    if row is None or row["finished_at"] or name not in awaited(steps, operator_sql.now(conn, schema)):
+        raise InvalidJob("signal", f"job {job_id} does not wait for this signal now")
+    in_use = {key for one in status_sql.parents(conn, schema) if one.alive for key in one.detail.get("keys") or ()}
+    if (own := encryption.key_of(row["payload"])) is not None:
+        in_use = in_use or {own}
+    ring = encryption.keyring()
+    if in_use and (value is not None if ring is None else ring.ids[0] not in in_use):
+        has = "no key" if ring is None else f"the key {ring.ids[0]}"
+        raise InvalidJob(
+            "signal",
+            f"jobs are encrypted with the key {', '.join(sorted(in_use))}, but this process has {has}: give it the "
+            f"{encryption.VARIABLE} of the service, or run `supervisor signal` where they are set",
+        )
+    return signal(conn, name, value, schema=schema)
