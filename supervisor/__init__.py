@@ -8,6 +8,7 @@ Enqueueing:  enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBat
 Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for; signal, Found, InDoubt.
 When a job will run:  forecast, Forecast.
 Waiting for what a job returns:  result_of, Results, or the `.result` of an Enqueued.
+Looking at jobs:  get_job, list_jobs.  Commands:  cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
 Events:  publish, publish_many, NewEvent, Published; at the other end inbox.
 Running a small service in an application:  supervisor_service.
 

@@ -333,7 +333,7 @@ class JobCancelled(SupervisorError):
     Attributes:
         job_id: The job's id.
         reason: ``operator``; ``parent`` if a job that had to be done first is dead or cancelled; ``expired`` if it had
-            not started in time.
+            not started in time; ``deleted`` if an operator has deleted it.
         error: The text of its last error. None if there is none.
     """
 

@@ -124,7 +124,10 @@ class JobListFilter(admin.ListFilter):
 
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
         super().__init__(request, params, model, model_admin)
-        self.texts = {name: params.pop(name, [""])[-1].strip() for name in CONDITIONS}
+        given = {name: params.pop(name, [""]) for name in CONDITIONS}
+        self.texts = {
+            name: (",".join(each) if CONDITIONS[name].many else each[-1]).strip() for name, each in given.items()
+        }
         self.search = request.GET.get("q", "")
 
     def has_output(self) -> bool:

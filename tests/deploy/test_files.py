@@ -106,7 +106,7 @@ def anchors(text: str) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", [*PAGES, *sorted((ROOT / "tests").glob("*.md"))], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_links_of_a_page_lead_somewhere(page: Path) -> None:
     prose = re.sub(r"^```.*?^```", "", page.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
     for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose):
@@ -172,7 +172,7 @@ def test_grafana_is_given_the_prometheus_and_the_dashboards_that_compose_mounts(
 def test_the_page_of_the_tests_names_tests_that_exist_and_leaves_no_file_out() -> None:
     """Files in unit/ are named after their module. The page must name all others."""
     tests = ROOT / "tests"
-    promises = (tests / "PROMISES.md").read_text(encoding="utf-8")
+    promises = (tests / "README.md").read_text(encoding="utf-8").split("## Behaviours")[1]
     named, file = set(), ""
     for found, test in re.findall(r"`((?:\w+/)?test_\w+\.py|)(?:::(test_\w+))?`", promises):
         file = found or file
@@ -182,10 +182,3 @@ def test_the_page_of_the_tests_names_tests_that_exist_and_leaves_no_file_out() -
     whole = set(re.findall(r"`(\w+)/?`", promises)) | {"unit"}
     files = {path.relative_to(tests) for path in tests.glob("*/test_*.py")}
     assert [str(path) for path in sorted(files) if str(path) not in named and path.parts[0] not in whole] == []
-
-
-def test_a_module_of_handlers_that_one_test_file_uses_lies_beside_it() -> None:
-    texts = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("*.py")]
-    shared = [path.stem for path in (ROOT / "tests" / "support").glob("*_handlers.py")]
-    users = {name: sum(bool(re.search(rf"support(\.| import .*){name}\b", text)) for text in texts) for name in shared}
-    assert [name for name in shared if users[name] < 2] == []

@@ -88,6 +88,9 @@ def test_all_five_have_the_same_filters_and_commands(
             }
             assert found == {door: [job] for door in found}, (name, text)
 
+        assert dashboard.json("/jobs/all?order=delete&tag=none&tag=a")["matching"] == 0, "each of them counts"
+        assert not admin.get("/admin/supervisor/job/?tags=none&tags=a").context["cl"].result_list
+
         page, of_admin = dashboard.get("/jobs").text, admin.get("/admin/supervisor/job/").content.decode()
         for name in CONDITIONS:
             assert f'name="{ADDRESSES[name]}"' in page

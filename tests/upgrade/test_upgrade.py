@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from supervisor import delete_jobs
 from supervisor.db.schema.migrate import known_version
 from supervisor.runtime import exit_codes
 from tests.support.database import EFFECTS, Database
@@ -262,6 +263,15 @@ def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of
                " from generate_series(1, 2) n")  # fmt: skip
     ended = "select array_agg(status order by id) from supervisor.jobs where tags = '{new}'"
     db.wait_for(ended, ["dead", "done"], 20)
+
+    [held] = enqueue(db, "t.fail", max_attempts=1, ordering_key="o", on_dead="hold")
+    [following] = enqueue(db, "t.effect", ordering_key="o")
+    db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[held])
+    assert delete_jobs(db.connect(), key="o", status="dead") == (1, 0)
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", 20, [following])
+    enqueue(db, "t.effect", count=2, queue="later", delay=3600.0)
+    assert old.command(db, "jobs", "cancel", "--queue", "later", "--status", "scheduled", "--yes").returncode == 0
+    assert db.statuses()["cancelled"] == 2, "its filter is served by the functions of this release"
 
     [lost] = enqueue(db, "t.effect", delay=3600.0)
     holder = Holder(db, lease_s=1)

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from starlette.datastructures import QueryParams
+
 from supervisor.control import paging
 from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_words
 from supervisor.dashboard import parameters
@@ -37,6 +39,9 @@ class Asked:
     @classmethod
     def read(cls, params: Mapping[str, str]) -> "Asked":
         """Read and check the parameters. Raises RequestRefused for an invalid one."""
+        if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
+            many = (address for address, name in FILTERS.items() if CONDITIONS[name].many)
+            params = {**params, **{address: ",".join(filter(None, params.getlist(address))) for address in many}}
         filters = {address: parameters.text(params, address) for address in FILTERS}
         filters["status"] = (filters["status"] or "").lower()
         asked = cls(filters, parameters.number(params, "before"), parameters.number(params, "after"))

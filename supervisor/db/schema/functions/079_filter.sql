@@ -95,7 +95,7 @@ begin
         for v_table in
             select '{schema}.' || t.name
               from (values ('job', '{queued, scheduled, waiting, running}'::text[]), ('dead_letter', '{dead, cancelled}'),
-                           ('history', '{done}')) as t (name, words)
+                           ('history', array['done'])) as t (name, words)
              where p_filter -> 'status' ?| t.words
         loop
             execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100
