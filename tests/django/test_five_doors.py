@@ -31,14 +31,18 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
     """Each condition with a text for it, and the only job that matches."""
     [later], [step] = enqueue(db, "k", delay=3600), enqueue(db, "k", ordering_key="o")
     db.execute(
-        "insert into supervisor.step (job_id, name, number, place, kind, state)"
-        " values (%s, 'w', 1, 1, 'signal', 'waiting')",
-        [step],
+        "insert into supervisor.step (job_id, name, number, place, kind, state, jobs)"
+        " values (%s, 'w', 1, 1, 'jobs', 'waiting', %s)",
+        [step, [later]],
     )
+    db.execute("select supervisor.wait_for_need(j, 'mail', false, null) from supervisor.job j where id = %s", [step])
     found = [
         ("status", "scheduled", later),
         ("status", "waiting", step),
         ("key", "o", step),
+        ("waits_for", "jobs", step),
+        ("need", "mail", step),
+        ("parent", str(step), later),
         ("queue", "mail", *enqueue(db, "k", queue="mail")),
         ("tags", "a,b", *enqueue(db, "k", tags=["a", "b", "c"])),
         ("kind", "rare", *enqueue(db, "rare")),
