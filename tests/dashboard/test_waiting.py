@@ -3,6 +3,7 @@
 import html
 import re
 
+import httpx
 import pytest
 
 from supervisor import adapters, cancel_jobs
@@ -170,3 +171,15 @@ def test_no_value_is_stored_in_clear_or_with_a_foreign_key_for_an_encrypted_job(
         assert (answer.status_code, encryption.VARIABLE in answer.text) == (409, True)
     assert db.rows("select name from supervisor.signal") == []
     assert keyless.order(**form).status_code == 303, "a signal without a value has no secret"
+
+
+def test_the_dashboard_beside_the_workers_encrypts_with_their_keys(db, service):
+    one, token = awaiting(db, Holder(db), "go"), "a token of many letters"
+    started = service(processes=1, payload_keys=KEY, dashboard_port="auto", dashboard_token=token)
+    answer = httpx.post(
+        f"{started.wait_event('dashboard.serving')['address']}jobs/order",
+        data={"order": "signal", "id": one, "signal": "go", "value": "17"},
+        headers={"authorization": f"Bearer {token}", "accept": "application/json"},
+    )
+    assert answer.status_code == 200, answer.text
+    assert encryption.key_of(db.value("select value from supervisor.signal")) == encryption.Keyring(KEY).ids[0]
