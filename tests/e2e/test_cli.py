@@ -549,6 +549,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "cancel",
         "reschedule",
         "release-order",
+        "delete",
     ]
     bare("nosuch").refused(exit_codes.USAGE, "nosuch", "--help")
     bare("jobs", "list", "--status", "alive").refused(exit_codes.USAGE, "--status")
