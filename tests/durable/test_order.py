@@ -405,3 +405,31 @@ def test_time_that_passes_in_a_test_does_not_put_off_a_wait_that_is_just_over(st
     conn.execute("update supervisor.step set until = now() where name = 'short'")
     conn.execute(testing_sql._LATER.format(schema="supervisor"), [60, None, None])
     assert conn.execute("select run_at <= clock_timestamp() from supervisor.job").fetchone() == (True,)
+
+
+@pytest.mark.parametrize("sleeper", ["parent", "sibling"])
+def test_a_step_with_a_changing_argument_lets_no_sleep_end_before_its_turn(stage, sleeper):
+    async def order(job: Job):
+        seen = []
+
+        async def charge():
+            await job.step("charge", lambda run: stage.do("charged"), job.token)
+            seen.append("charged")
+
+        async def rest(days):
+            await job.sleep("rest", days * DAY)
+
+        async def pay():
+            nap = asyncio.create_task(job.sleep("rest", DAY))
+            nap.add_done_callback(lambda _: seen.append("rested") if sleeper == "parent" else None)
+            await asyncio.gather(charge(), nap)
+
+        async def remind():
+            await rest(1 if sleeper == "sibling" else 2)
+            seen.append("reminded")
+
+        await asyncio.gather(pay(), remind())
+        await job.sleep("at last", DAY)
+        return seen[0]
+
+    assert stage.play(order).result == "charged"

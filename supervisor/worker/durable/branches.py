@@ -143,6 +143,8 @@ class Branch:
     """Whether a library has started it, and it makes calls of a series (series.py)."""
     is_stranger = False
     """Whether it is only known while it is in a call."""
+    label = ""
+    """The name of its function."""
     ordinal = 1
     """Which start of its function it is for its parent."""
     ended = False
@@ -169,6 +171,11 @@ class Branch:
     def callbacks(self) -> list[object]:
         """What its task calls when it is done."""
         return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
+
+    @property
+    def function_names(self) -> tuple[str, ...]:
+        """The names of its function and of those of its parents. The workers of a pool have the same."""
+        return tuple(branch.label for branch in upwards(self))
 
     @property
     def fingerprint(self) -> int:
@@ -245,13 +252,12 @@ class Tree:
             mark: Tells it from its siblings, if they do not start in a fixed order.
         """
         label = "/" + str(getattr(function, "__name__", "")).replace(" ", "") if function is not STRANGER else STRANGER
-        label += mark
-        ordinal = parent.lineage.use(" " + label)
-        name = f"{parent.lineage.name}{label}#{ordinal}"
+        ordinal = parent.lineage.use(f" {label}{mark}")
+        name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
         branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
-        branch.ordinal = ordinal
+        branch.label, branch.ordinal = label, ordinal
         inner = "<" in str(getattr(function, "__qualname__", ""))
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         self.others[branch] = None

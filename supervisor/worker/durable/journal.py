@@ -120,9 +120,7 @@ class Journal:
 
     def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
         """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""
-        name, origin = entry.step.name, entry.origin
-        named = [call for call in loose if call.name == name and call.step is None]
-        own = next((one for one in named if (one.lineage.name, one.turn) == (origin.branch, origin.turn)), None)
+        origin, (named, own) = entry.origin, _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
         fitting = [one for one in named if one is own or self._may_have(one, entry)]
@@ -154,8 +152,13 @@ class Journal:
             return None
         if _tells(origin.digest) and any(one.name == entry.step.name and one.digest == origin.digest for one in loose):
             return None
-        used = {name for branch in upwards(holder) if branch.parent is not None for name in branch.lineage.uses}
+        above = [branch for branch in upwards(holder) if branch.parent is not None]
+        used = {name for branch in above for name in branch.lineage.uses}
         alike = [one for one in self._in_line() if one.is_action and one.name in used and not _tells(one.digest)]
+        alike = [one for one in alike if one.branch not in upwards(holder)]
+        named, own = _named(loose, entry)
+        if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
+            alike = [one for one in alike if one.branch.function_names in {branch.function_names for branch in above}]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
@@ -385,6 +388,13 @@ class Journal:
         if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):
             return True
         return any(one.seen is None or one.seen > after.place for one, after in pairwise(steps))
+
+
+def _named(loose: list[Call], entry: Entry) -> tuple[list[Call], Call | None]:
+    """The *loose* calls with the name of *entry*, and the one of them that has its branch and turn too."""
+    named = [call for call in loose if call.name == entry.step.name and call.step is None]
+    place = entry.origin.branch, entry.origin.turn
+    return named, next((one for one in named if (one.lineage.name, one.turn) == place), None)
 
 
 def _arguments(name: str, digest: str) -> tuple[str, str]:
