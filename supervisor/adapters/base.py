@@ -86,6 +86,11 @@ class Adapter(ABC):
         """Whether the library refuses statements until a rollback. It then takes them again: send that rollback."""
         return False
 
+    @contextmanager
+    def kept_open(self) -> Iterator[None]:
+        """In this block, code that tidies up the library's connections does not close this one."""
+        yield
+
     @abstractmethod
     def run(self, operation: Operation[T]) -> T | Coroutine[Any, Any, T]:
         """Run *operation* and return its result, or a coroutine for it if `is_async`."""

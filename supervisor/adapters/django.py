@@ -12,19 +12,23 @@ Without `atomic()` Django commits each statement, and so a job is committed at o
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+import gc
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
 from django.utils.connection import ConnectionProxy
 from psycopg import Connection, OperationalError, pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import SyncAdapter
-from supervisor.adapters.operation import Statement
+from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
 
@@ -135,13 +139,85 @@ def connected_like(conn: Any) -> Any:
     return None
 
 
+class OtherThreads:
+    """Keeps other threads and forks from writing by the ORM: Django gives each a connection of its own, which commits.
+
+    Attributes:
+        refused: The error of the last write that was refused.
+        committed: Whether the transaction has committed.
+    """
+
+    def __init__(self, alias: str) -> None:
+        self.refused: RuntimeError | None = None
+        self.committed = False
+        self._wrapper = connections[alias]
+        self._before = set(threading.enumerate())
+        self._late: set[threading.Thread] | None = None
+        connection_created.connect(self._connected, weak=False)
+        if len(self._before) > 1:  # these threads may have connected already, and Django does not list them
+            for one in gc.get_objects():
+                if type(one) is type(self._wrapper) and one is not self._wrapper:
+                    self._connected(one)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._forked)
+
+    def end(self, *, committed: bool) -> None:
+        """The transaction is over. Unless it has *committed*, threads that began in it still may not write."""
+        if self._late is None:
+            self.committed = committed
+            self._late = set() if committed else set(threading.enumerate()) - self._before
+
+    def _forked(self) -> None:
+        if self._late is None:  # two processes on one socket would get each other's answers
+            self._inherited, self._wrapper.connection = self._wrapper.connection, None
+
+    def _applies(self) -> bool:
+        return self._late is None or threading.current_thread() in self._late
+
+    def _connected(self, connection: Any, **_: object) -> None:
+        if (
+            connection.alias == self._wrapper.alias
+            and self._applies()
+            and self._read not in connection.execute_wrappers
+        ):
+            connection.execute_wrappers.insert(0, self._read)  # the end of an execute_wrapper block pops the last one
+
+    def _read(self, send: Callable[..., Any], *statement: Any) -> Any:
+        if not self._applies():
+            return send(*statement)
+        driver = statement[-1]["connection"].connection
+        try:
+            with driver.transaction() if driver.autocommit else nullcontext():
+                if driver.pgconn.transaction_status != pq.TransactionStatus.INERROR:
+                    driver.execute("set transaction read only", prepare=False)
+                return send(*statement)
+        except DatabaseError as error:
+            if sqlstate(error) != "25006":
+                raise
+            self.refused = RuntimeError(
+                "a write of the ORM in another thread or process was refused: it has a connection of its own, so the "
+                "write could not be rolled back with the job. Write in the handler's thread (in async code through "
+                "sync_to_async), or let a worker run the job"
+            )
+            raise self.refused from error
+
+
 @contextmanager
-def around_runs(alias: str) -> Iterator[None]:
-    """Run a transaction of Django. Blocks in it may ask to be durable, as in Django's own tests."""
+def around_runs(alias: str) -> Iterator[OtherThreads]:
+    """Run a transaction of Django, outside of which the ORM may only read.
+
+    Blocks in it may ask to be durable, as in Django's own tests.
+    """
     block: Any = transaction.atomic(using=alias)
     block._from_testcase = True
-    with block:
-        yield
+    connections[alias].ensure_connection()
+    others = OtherThreads(alias)
+    try:
+        with block:
+            transaction.on_commit(lambda: others.end(committed=True), using=alias)
+            yield others
+    finally:
+        others.end(committed=False)
 
 
 @contextmanager
@@ -174,6 +250,14 @@ class DjangoAdapter(SyncAdapter):
     def take_rollback_mark(self) -> bool:
         marked, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False
         return bool(marked)
+
+    @contextmanager
+    def kept_open(self) -> Iterator[None]:
+        close, self._wrapper.close = self._wrapper.close, lambda: None
+        try:
+            yield
+        finally:
+            self._wrapper.close = close
 
     def fetch(self, statement: Statement) -> Rows:
         with self._wrapper.cursor() as cursor:

@@ -121,12 +121,19 @@ class _Checks:
 
 @cache
 def _checking(cursor: Any) -> type:
+    return checking(cursor, lambda conn, statement, _: check_statement(conn, statement), _Checks)
+
+
+def checking(cursor: Any, check: Callable[[Any, Any, Any], None], *marks: type) -> type:
+    """A subclass of *marks* and *cursor*, which shows *check* the connection, each statement and its parameters."""
+
     def checked(send: Callable[..., Any]) -> Callable[..., Any]:
         def method(self: Any, *args: Any, **kwargs: Any) -> Any:
-            check_statement(self.connection, args[0] if args else kwargs.get("query", kwargs.get("statement")))
+            statement = args[0] if args else kwargs.get("query", kwargs.get("statement"))
+            check(self.connection, statement, args[1] if args[1:] else kwargs.get("params"))
             return send(self, *args, **kwargs)
 
         return method
 
     methods = {name: checked(getattr(cursor, name)) for name in ("execute", "executemany", "stream", "copy")}
-    return type(cursor.__name__, (_Checks, cursor), methods)
+    return type(cursor.__name__, (*marks, cursor), methods)

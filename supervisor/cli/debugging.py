@@ -6,6 +6,7 @@ Elsewhere: the command (try_job.py).
 from __future__ import annotations
 
 import asyncio
+import bdb
 import concurrent.futures
 import importlib
 import os
@@ -13,11 +14,12 @@ import signal
 import sys
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from supervisor.inline.foreground import quits_debugger
+from supervisor.inline.foreground import DebuggerQuit, quits_debugger
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.secrets import mask
@@ -78,6 +80,27 @@ class CtrlC:
         raise KeyboardInterrupt
 
 
+@contextmanager
+def quit_interrupts(current: Callable[[], Run | None]) -> Iterator[None]:
+    """In this block, `quit` at a breakpoint is like Ctrl-C. The block raises it even if the handler has caught it."""
+    quits: list[DebuggerQuit] = []
+
+    class _Noted(DebuggerQuit):
+        def __init__(self) -> None:
+            quits.append(self)
+            if (run := current()) is not None:
+                run.stop_reason = "cancel"
+
+    debugger: Any = bdb
+    usual, debugger.BdbQuit = debugger.BdbQuit, _Noted
+    try:
+        yield
+    finally:
+        debugger.BdbQuit = usual
+    if quits:
+        raise quits[0]
+
+
 def _in_task() -> bool:
     """Whether this thread runs a task now, which cannot be cancelled before its next `await`."""
     try:
@@ -99,7 +122,14 @@ def print_traceback(error: BaseException | None, *, debug: bool = False) -> None
     if debug:
         import pdb  # noqa: T100 - the user has asked for it
 
-        pdb.post_mortem(error.__traceback__)
+        pdb.post_mortem(_first_member(error).__traceback__)
+
+
+def _first_member(error: BaseException) -> BaseException:
+    """*error*, or the first error in it if it is a group, such as that of a TaskGroup."""
+    while isinstance(error, BaseExceptionGroup) and error.exceptions[0].__traceback__ is not None:
+        error = error.exceptions[0]
+    return error
 
 
 def _prune(shown: traceback.TracebackException) -> bool:

@@ -22,11 +22,16 @@ from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
-    from supervisor.inline.foreground import Tried
+    from supervisor.adapters.django import OtherThreads
+    from supervisor.inline.foreground import Foreground, Tried
     from supervisor.model.handler import Handler
     from supervisor.settings import Settings
 
 _UNDONE = "rolled back: the job and its transactions. Whatever else it has done stays"
+_ENDED = (
+    "the handler has ended the transaction in which the job runs. The job and its writes up to then are undone, but "
+    "what it wrote after that may have stayed. Remove its COMMIT or ROLLBACK"
+)
 
 
 class _Undo(Exception):
@@ -71,12 +76,18 @@ def try_(
     with _stdout_to_stderr() if as_json else nullcontext():
         handler = _handler(kind, settings)
         _tell(f"running {kind} here; its transactions {'commit if it is done' if commit else 'will be rolled back'}")
-        tried = _run(handler, payload, settings, given, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem)
+        tried, late = _run(
+            handler, payload, settings, given, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem
+        )
     ran, committed = tried.ran, commit and tried.ran.status == "done"
     code, words = _verdict(tried)
+    if late is not None:
+        code, words = exit_codes.FAILED, f"{words}, but an on_commit function has failed, and no later one ran: {late}"
     if as_json:
         facts = {name: getattr(ran, name) for name in ("id", "kind", "event", "reason", "error")}
-        output.print_json({**facts, "returned": _shown(tried.value), "committed": committed})
+        output.print_json(
+            {**facts, "returned": _shown(tried.value), "committed": committed} | ({"error": late} if late else {})
+        )
     _tell(f"{ran.kind} {words}")
     if committed:
         _tell(f"committed as job {ran.id}, with what it wrote in its transactions")
@@ -135,45 +146,71 @@ def _run(
     commit: bool,
     skip_waits: bool,
     post_mortem: bool,
-) -> Tried:
+) -> tuple[Tried, str | None]:
+    """How the job has ended, and the error of an on_commit function if one has failed after the commit."""
     from supervisor.cli import debugging
     from supervisor.cli.common import connection
     from supervisor.inline.foreground import Foreground
+
+    with connection(settings) as own, debugging.CtrlC() as ctrl_c:
+        threads = None
+        try:
+            with suppress(_Undo), _transaction(own) as (conn, threads):
+                runs = Foreground(
+                    conn, settings.schema_, signals=signals, skip_waits=skip_waits, commit=commit, tell=_tell
+                )
+                ctrl_c.run = runs.current_run
+                tried = _follow(runs, handler, payload)
+                if tried.ran.event not in ("waiting", "snoozed"):
+                    debugging.print_traceback(tried.ran.exception, debug=post_mortem)
+                if tried.ran.status == "done" and threads is not None and threads.refused is not None:
+                    debugging.print_traceback(threads.refused, debug=post_mortem)
+                    tried = tried.failed(str(threads.refused))
+                if not commit or tried.ran.status != "done":
+                    raise _Undo
+                ctrl_c.ignore()  # from here on, nobody could say whether it has committed
+        except (Exception, SystemExit) as error:
+            if threads is None or not threads.committed:
+                raise
+            debugging.print_traceback(error, debug=post_mortem)
+            return tried, f"{type(error).__name__}: {error}"
+    return tried, None
+
+
+def _follow(runs: Foreground, handler: Handler[...], payload: str) -> Tried:
+    """Run the job, and report what keeps it from ending."""
+    from supervisor.cli import debugging
+    from supervisor.inline.foreground import TransactionEnded
     from supervisor.worker.hooks import StartFailed
 
-    with connection(settings) as own, suppress(_Undo), debugging.CtrlC() as ctrl_c, _transaction(own) as conn:
-        runs = Foreground(conn, settings.schema_, signals=signals, skip_waits=skip_waits, tell=_tell)
-        ctrl_c.run = lambda: runs.current.run if runs.current else None
-        try:
-            tried = runs.try_job(handler, payload)
-        except StartFailed as failed:
-            debugging.print_traceback(failed.error)
-            raise CommandFailed(str(failed), exit_codes.CONFIG) from None
-        except KeyboardInterrupt as interrupt:
-            debugging.print_traceback((runs.current and runs.current.exception) or interrupt)
-            _tell(f"interrupted; {_UNDONE}")
-            raise
-        if tried.ran.event not in ("waiting", "snoozed"):
-            debugging.print_traceback(tried.ran.exception, debug=post_mortem)
-        if not commit or tried.ran.status != "done":
-            raise _Undo
-        ctrl_c.ignore()  # from here on, nobody could say whether it has committed
-    return tried
+    try:
+        with debugging.quit_interrupts(runs.current_run):
+            return runs.try_job(handler, payload)
+    except StartFailed as failed:
+        debugging.print_traceback(failed.error)
+        raise CommandFailed(str(failed), exit_codes.CONFIG) from None
+    except TransactionEnded:
+        debugging.print_traceback(runs.current.exception if runs.current else None)
+        raise CommandFailed(_ENDED, exit_codes.FAILED) from None
+    except KeyboardInterrupt as interrupt:
+        debugging.print_traceback((runs.current and runs.current.exception) or interrupt)
+        _tell(f"interrupted; {_UNDONE}")
+        raise KeyboardInterrupt from None
 
 
 @contextmanager
-def _transaction(conn: Any) -> Iterator[Any]:
+def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
     """Begin a transaction and yield its connection. In a Django project that is Django's, so the ORM is in it too."""
     conf = sys.modules.get("django.conf")
     if conf is not None and conf.settings.configured:
         from supervisor.adapters import django
 
         if (wrapper := django.connected_like(conn)) is not None:
-            with django.around_runs(wrapper.alias):
-                yield wrapper
+            with django.around_runs(wrapper.alias) as threads:
+                yield wrapper, threads
             return
     with conn.transaction():
-        yield conn
+        yield conn, None
 
 
 def _verdict(tried: Tried) -> tuple[int, str]:

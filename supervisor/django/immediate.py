@@ -26,6 +26,7 @@ class ImmediateServices:
     rehearsal = False
     in_test = True
     stands_in = True
+    undone = False
 
     def __init__(self, kind: str) -> None:
         self._kind = kind

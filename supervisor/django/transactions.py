@@ -47,6 +47,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     with ExitStack() as stack:
         if job.services.in_test:  # the job's transaction is a savepoint of the test's, and Django must know of it
             stack.enter_context(transaction.atomic(using=alias))
+            stack.enter_context(connections[alias].wrap_database_errors)  # as Django does with those of a commit
         stack.enter_context(job.services.transaction(partial(own_transaction, alias, job.id, read_committed)))
         stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_end, job)))
         for other in connections.all():

@@ -14,6 +14,7 @@ from __future__ import annotations
 import inspect
 import random
 from collections.abc import Callable, Coroutine, Generator
+from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, overload, runtime_checkable
 
@@ -212,7 +213,8 @@ class Runs:
         schema, session = self.schema, self.session
         guarded: bool = yield testing_sql.guard(self.adapter)
         performance = self.performance(job)
-        yield performance
+        with self.adapter.kept_open() if guarded else nullcontext():
+            yield performance
         self.ended(performance)
         kept: bool = True
         if guarded:

@@ -24,10 +24,13 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from supervisor import adapters
 from supervisor.adapters.base import SyncAdapter
 from supervisor.client.enqueueing import adding
+from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import testing as testing_sql
+from supervisor.inline import stalls
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.inline.perform import Performance, Services
+from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.hooks import Hooks, hooks
 from supervisor.model.new_job import NewJob
 from supervisor.runtime import log
@@ -38,6 +41,8 @@ if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
+    from supervisor.worker.job_services import Offers
+    from supervisor.worker.run import Run
 
 _UNDECLARED: Final = "supervisor try"
 LONGEST_WAIT_S: Final = 10.0
@@ -45,12 +50,20 @@ MOST_RUNS: Final = 100
 """Of one job. A job that polls or restarts may never end."""
 
 
+class DebuggerQuit(KeyboardInterrupt):
+    """`quit` at a breakpoint. Unlike the debugger's own error, `except Exception` does not catch it."""
+
+
+class TransactionEnded(Exception):
+    """The handler has ended the transaction in which the job runs, past the cursors that refuse this."""
+
+
 def quits_debugger(error: BaseException | None) -> bool:
     """Whether *error* comes from `quit` at a breakpoint. Since Python 3.14 the debugger calls sys.exit for that."""
     if isinstance(error, SystemExit):
         *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
         return frame.f_globals.get("__name__") == "pdb"
-    return isinstance(error, BdbQuit)
+    return isinstance(error, BdbQuit | DebuggerQuit)
 
 
 class _RealServices(Services):
@@ -85,6 +98,10 @@ class Tried:
     waits: list[StepWait]
     runs: int
 
+    def failed(self, error: str) -> Tried:
+        """This run as one that has failed with *error*, after its handler has returned."""
+        return replace(self, ran=replace(self.ran, event="failed", status="queued", reason="error", error=error))
+
 
 class Foreground(Runs):
     """Runs one job as far as it gets in one attempt.
@@ -92,6 +109,7 @@ class Foreground(Runs):
     Args:
         signals: The signals that the job gets when it waits for them, with their values as they are stored.
         skip_waits: Let the time of sleeps and time limits pass at once.
+        commit: Whether the caller means to commit if the job is done.
         tell: Takes a line for the person.
 
     Attributes:
@@ -99,13 +117,29 @@ class Foreground(Runs):
     """
 
     def __init__(
-        self, conn: object, schema: str, *, signals: Mapping[str, str], skip_waits: bool, tell: Callable[[str], None]
+        self,
+        conn: object,
+        schema: str,
+        *,
+        signals: Mapping[str, str],
+        skip_waits: bool,
+        commit: bool,
+        tell: Callable[[str], None],
     ) -> None:
         super().__init__(conn, adapters.of(conn), schema)
         self._signals = signals
         self._skip_waits = skip_waits
+        self._commit = commit
         self._tell = tell
         self.current: Performance | None = None
+
+    def current_run(self) -> Run | None:
+        """The run of `current`."""
+        return self.current.run if self.current else None
+
+    def offers(self, job: ClaimedJob) -> Offers:
+        """The surroundings of the next run of *job*."""
+        return replace(super().offers(job), undone=not self._commit)
 
     def performance(self, job: ClaimedJob) -> Performance:
         """The next run of *job*. What its handler logs names the job."""
@@ -119,17 +153,29 @@ class Foreground(Runs):
         log.bind(dict)
         if run.stop_reason == "cancel" or quits_debugger(performance.exception):
             raise KeyboardInterrupt
-        limit_s = run.job.timeout_s or (run.handler.timeout if run.handler else None)
-        if limit_s is not None and (took_s := run.ended - run.started) > limit_s:
-            self._tell(f"{run.job.kind} took {length(took_s)}: a worker would have stopped it after {limit_s:g} s")
+        if line := stalls.overdue(run, run.ended):
+            self._tell(line)
 
     def try_job(self, handler: Handler[...], payload: str) -> Tried:
-        """Add a job of *handler* and run it. The connection is a sync one."""
-        assert isinstance(self.adapter, SyncAdapter)
-        return cast("Tried", carry_out(self.adapter, self._trying(handler, payload)))
+        """Add a job of *handler* and run it. The connection is a sync one. Raises TransactionEnded."""
+        adapter = self.adapter
+        assert isinstance(adapter, SyncAdapter)
+        adapter.run(foreground_sql.be_patient())
+        adapter.run(commits_sql.never_commit())
+        adapter.run(foreground_sql.mark())
+        driver = adapter.driver
+        try:
+            with refusing_ends(driver), stalls.reported(driver, self.current_run, self._tell):
+                tried = cast("Tried", carry_out(adapter, self._trying(handler, payload)))
+        except Exception as error:
+            adapter.take_rollback_mark()
+            if not driver.closed and not adapter.run(foreground_sql.back_to_mark()):
+                raise TransactionEnded from error
+            raise
+        adapter.run(commits_sql.allow_commit())
+        return tried
 
     def _trying(self, handler: Handler[...], payload: str) -> Actions[Tried]:
-        yield foreground_sql.be_patient()
         yield from self.start()
         # Under its own kind it would get the keys that running services declare, and compete with real jobs for them.
         options: dict[str, Any] = dict(handler.settled)
@@ -137,11 +183,8 @@ class Foreground(Runs):
         yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
         tried = yield from self._follow(added.id)
         yield from self.end()
-        if tried.ran.status == "done" and (problem := (yield foreground_sql.commit_problem())):
-            failed = replace(
-                tried.ran, event="failed", status="queued", reason="error", error=f"at its commit, {problem}"
-            )
-            return replace(tried, ran=failed)
+        if tried.ran.status == "done" and (problem := (yield commits_sql.commit_problem())):
+            return tried.failed(f"at its commit, {problem}")
         return tried
 
     def _follow(self, job_id: int) -> Actions[Tried]:

@@ -6,7 +6,8 @@
 Always true: worker/durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
 stays stored if its run fails later, as in the service, where each step is committed.
 
-Elsewhere: running the handler (perform.py); the statements (supervisor/db/queries/testing.py).
+Elsewhere: running the handler (perform.py); how a transaction ends (savepoints.py); the statements
+(supervisor/db/queries/testing.py).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import math
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -27,6 +28,7 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
+from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
 from supervisor.worker.durable import children_store
 from supervisor.worker.durable.store import finish_on
@@ -158,6 +160,7 @@ class OnConnection(InTest):
     def __init__(self, adapter: Adapter, conn: Any, schema: str, session: int) -> None:
         super().__init__(asyncio.get_running_loop() if adapter.is_async else None)
         self.schema = schema
+        self.savepoints = Savepoints()
         self._adapter = adapter
         self._conn = conn
         self._session = session
@@ -203,22 +206,24 @@ class OnConnection(InTest):
     @asynccontextmanager
     async def connection(self) -> AsyncIterator[Any]:
         """Lend the caller's connection to an `async def` handler, whose transaction is a savepoint there."""
+        nested = _has_turn.get()
         async with self._turn():
             with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
-                yield conn
-            await self._kept(self.after_transaction())
+                async with nullcontext() if nested else self.savepoints.async_block(conn):
+                    yield conn
+            await self._kept(_nothing())
 
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the caller's connection to a plain handler."""
-        with self._using(nested=_has_turn.get() or self.finish(self._take_turn())):
-            with psycopg.lent(self.finish(self._driver()), is_async=False) as conn:
+        nested = _has_turn.get()
+        with self._using(nested=nested or self.finish(self._take_turn())):
+            with (
+                psycopg.lent(self.finish(self._driver()), is_async=False) as conn,
+                nullcontext() if nested else self.savepoints.block(conn),
+            ):
                 yield conn
-            self.finish(self._kept(self.after_transaction()))
-
-    def after_transaction(self) -> Operation[None]:
-        """What to send where a worker would have committed a transaction of the handler."""
-        yield from ()
+            self.finish(self._kept(_nothing()))
 
     async def _driver(self) -> Any:
         if self.loop is not None:
@@ -274,6 +279,10 @@ class OnConnection(InTest):
 
 
 _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)
+
+
+def _nothing() -> Operation[None]:
+    yield from ()
 
 
 @contextmanager

@@ -118,6 +118,11 @@ class RunServices(Protocol):
         """Whether that connection stands in for the application's own, as in a test or a rehearsal."""
         ...
 
+    @property
+    def undone(self) -> bool:
+        """Whether the run's transactions will be rolled back in any case, as in a rehearsal."""
+        ...
+
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
         """Return a new transaction that finishes the job. The handler uses `with` or `async with`.
 

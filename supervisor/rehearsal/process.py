@@ -5,7 +5,7 @@
                             <--a line for each job--
 
 Always true: nothing is committed, wherever this process dies. It has one connection to the database, and its
-transactions are read-only, except for those here. Each of these has a row that would make a commit fail. In a process
+transactions are read-only, except for those here. Each of these has a cursor that makes a commit fail. In a process
 for handlers with `rehearse=True`, other connections are allowed. Once the handlers are imported, no file can be changed
 except in a directory for temporary files.
 
@@ -26,11 +26,12 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from supervisor import adapters
+from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
-from supervisor.inline.job_services import OnConnection
+from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.handler import registry
 from supervisor.model.transitions import JobEvent
 from supervisor.rehearsal.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
@@ -39,7 +40,6 @@ from supervisor.rehearsal.unseen import Watch
 from supervisor.worker.registry import import_handlers
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
@@ -49,35 +49,28 @@ _USUAL_S: Final = 60.0
 _MOST_S: Final = 600.0
 
 
-class _Commits(OnConnection):
-    """Makes the checks that each commit of the handler would make. *problem* is the first error of these."""
-
-    problem: str | None = None
-
-    def after_transaction(self) -> Operation[None]:
-        """Check the deferred constraints."""
-        self.problem = self.problem or (yield from testing_sql.commit_problem())
-
-
 class _Rehearsals(Runs):
     """Runs single dead jobs."""
 
     def offers(self, job: ClaimedJob) -> Offers:
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
-        return replace(super().offers(job), rehearsal=True)
+        return replace(super().offers(job), rehearsal=True, undone=True)
 
     def rehearse(self, job_id: int, watch: Watch, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""
-        yield testing_sql.never_commit()
+        yield testing_sql.begin_rehearsal()
         yield from self.start()
         job: ClaimedJob | None = yield testing_sql.claim_dead(self.schema, self.session, job_id)
         if job is None:
             return {"end": "gone"}
-        self._steps = commits = _Commits(self.adapter, self.conn, self.schema, self.session)
-        ran = yield from self.run(job)
-        yield commits.after_transaction()  # Django's ORM also writes outside of the job's transactions
-        if commits.problem is not None:
-            return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {commits.problem}"}
+        with refusing_ends(self.adapter.driver):
+            ran = yield from self.run(job)
+        # Django's ORM also writes outside of the job's transactions.
+        problem: str | None = yield commits_sql.commit_problem()
+        if ran.status != "done" and ran.exception and self._steps and ran.exception is self._steps.savepoints.refused:
+            problem = ran.error
+        if problem is not None:
+            return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {problem}"}
         failure: str | None = yield testing_sql.failure_of(self.schema, job_id)
         paused: str | None = None
         if ran.event in (JobEvent.SNOOZED, JobEvent.WAITING):

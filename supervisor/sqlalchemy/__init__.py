@@ -76,6 +76,7 @@ class JobSession:
         self._job = job
         self._sessions = sessions
         self._read_committed = read_committed
+        self._undone = job.services is not None and job.services.undone
         self._block: Any = None
 
     def __enter__(self) -> Session:
@@ -101,7 +102,7 @@ class JobSession:
         with ExitStack() as transaction, ExitStack() as stack:
             conn = transaction.enter_context(self._job.transaction())
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
-            commits = stack.enter_context(Commits(session))
+            commits = stack.enter_context(Commits(session, undone=self._undone))
             # A scoped session is used after the block too.
             stack.callback(session.rollback if isinstance(self._sessions, scoped_session) else session.close)
             binding.begin()
@@ -118,7 +119,7 @@ class JobSession:
             conn = await transaction.enter_async_context(self._job.transaction())
             binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())
-            commits = stack.enter_context(Commits(session.sync_session))
+            commits = stack.enter_context(Commits(session.sync_session, undone=self._undone))
             stack.push_async_callback(
                 session.rollback if isinstance(self._sessions, async_scoped_session) else session.close
             )

@@ -6,7 +6,8 @@
 The job's transaction ends inside of the session's last commit. So listeners find the session as after any commit:
 its objects have not expired yet, and `after_transaction_end` follows.
 
-Always true: the listeners are called once if the job is done, and otherwise not at all.
+Always true: the listeners are called once if the job is done, and otherwise not at all. Nor are they called in a run
+that is *undone*, such as a rehearsal.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ _ENDS: Final = ("after_transaction_end", "after_soft_rollback")
 class Commits(AbstractContextManager["Commits"]):
     """Takes the place of the session's list of listeners, to which new ones can still be added."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, *, undone: bool) -> None:
         self._session = session
+        self._undone = undone
         events: Any = session.dispatch
         self._events, self._listeners = events, events.after_commit.for_modify(events)
         self._events.after_commit = self
@@ -59,7 +61,8 @@ class Commits(AbstractContextManager["Commits"]):
         except BaseException as error:  # `last` raises it, when the session can be closed again
             self._failure = error
         else:
-            self._listeners(session)
+            if not self._undone:
+                self._listeners(session)
 
     def _keep_collected(self, session: Session, ended: SessionTransaction) -> None:
         """Put back what `session.info` had at the last commit: other listeners clear it when a transaction ends."""

@@ -38,6 +38,7 @@ class Offers:
     traces: Traces = field(default_factory=Traces)
     hooks: RunningHooks = field(default_factory=RunningHooks)
     rehearsal: bool = False
+    undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
 
 
@@ -61,6 +62,11 @@ class WorkerRunServices:
     def rehearsal(self) -> bool:
         """Whether this run is a rehearsal."""
         return self._offers.rehearsal
+
+    @property
+    def undone(self) -> bool:
+        """Whether the run's transactions will be rolled back in any case."""
+        return self._offers.undone
 
     def transaction(self, lend: Lend | None = None) -> FinishingTransaction:
         """A transaction that commits the handler's writes together with the end of the job, or neither."""

@@ -76,7 +76,9 @@ def test_a_file_of_variables_reaches_settings_py_and_wins_over_its_defaults(db: 
 
 TRIED: Final = """
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from django.contrib.contenttypes.models import ContentType
+from django.db import close_old_connections, connection, transaction
 from supervisor.django import task
 import supervisor.django.handlers
 
@@ -88,6 +90,23 @@ def twice():
 @task(takes_context=True)
 def in_step(context):
     context.job.step("twice", twice.func)
+
+EARLY = ThreadPoolExecutor(1)
+EARLY.submit(ContentType.objects.count).result()
+
+@task
+async def in_threads():
+    EARLY.submit(ContentType.objects.create, app_label="task", model="early").exception()
+    print("read", await asyncio.to_thread(ContentType.objects.filter(app_label="task").count))
+    write = asyncio.to_thread(ContentType.objects.create, app_label="task", model="thread")
+    await asyncio.gather(write, return_exceptions=True)
+
+@task
+def tidy():
+    ContentType.objects.create(app_label="task", model="tidy")
+    close_old_connections()
+    connection.close()
+    transaction.on_commit(lambda: 1 / 0)
 
 @task
 async def hang():
@@ -117,4 +136,9 @@ def test_a_task_is_tried_in_one_transaction_with_the_orm(site: Any, db: Database
         assert (code, rows, ", in twice\n" in text, "dead): IntegrityError" in text) == (1, [], True, True), text
     code, text, rows = tried("tried.hang", "--handlers=tried", "--commit", until="hanging")
     assert (code, rows, ", in hang\n" in text) == (130, [], True), text
+    code, text, rows = tried("tried.in_threads", "--handlers=tried")
+    assert (code, rows, "read 0" in text, "another thread or process was refused" in text) == (1, [], True, True), text
     assert tried(*create, "--commit")[::2] == (0, [("made",)])
+    code, text, rows = tried("tried.tidy", "--handlers=tried", "--commit")
+    assert (code, sorted(rows)) == (1, [("made",), ("tidy",)]), text
+    assert "no later one ran: ZeroDivisionError: division by zero\nsupervisor: committed as job" in text

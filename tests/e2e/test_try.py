@@ -108,6 +108,48 @@ def test_quitting_the_debugger_is_no_failure_of_the_job(env: dict[str, str]) -> 
         assert terminal.ends() == exit_codes.INTERRUPTED, terminal.text
 
 
+@pytest.mark.parametrize("everything", ["false", "true"])
+def test_quitting_commits_nothing_whatever_the_handler_catches(
+    env: dict[str, str], db: Database, everything: str
+) -> None:
+    with Terminal(["try", "stop.caught", f'{{"everything": {everything}}}', "--commit"], ROOT, env) as terminal:
+        terminal.shows("(Pdb) ")
+        terminal.type("q\n")
+        assert terminal.ends() == exit_codes.INTERRUPTED, terminal.text
+        assert ("went on" in terminal.text, db.statuses()) == (everything == "true", {})
+
+
+def test_the_debugger_opens_in_the_failed_task_of_a_group(env: dict[str, str]) -> None:
+    with Terminal(["try", "group", "--pdb"], ROOT, env) as terminal:
+        terminal.shows("(Pdb) ")
+        assert "divide()\n-> return 1 / by" in terminal.text
+
+
+@pytest.mark.parametrize(
+    ("payload", "said"),
+    [
+        ('{"last": "select 1; commit"}', "COMMIT or ROLLBACK was not sent"),
+        ('{"last": "commit", "plain_cursor": true}', "the handler has ended the transaction"),
+    ],
+)
+def test_a_commit_of_the_handler_keeps_nothing(cli: Cli, db: Database, payload: str, said: str) -> None:
+    tried = cli("try", "script", payload)
+    assert (tried.code, said in tried.err, db.statuses(), db.effects()) == (exit_codes.FAILED, True, {}, {}), tried
+
+
+def test_a_handler_that_waits_for_its_own_lock_is_told_so(env: dict[str, str]) -> None:
+    with Terminal(["try", "locked out"], ROOT, env) as terminal:
+        terminal.shows("a worker would have stopped it after 0.5 s")
+        terminal.shows("waits for a lock of this job: select pg_advisory_xact_lock(7)")
+        terminal.type(CTRL_C)
+        assert terminal.ends() == exit_codes.INTERRUPTED, terminal.text
+
+
+def test_listeners_of_a_session_hear_of_no_commit_that_is_rolled_back(cli: Cli) -> None:
+    tried = [cli("try", "listened", *more) for more in ((), ("--commit",))]
+    assert [(one.code, one.out) for one in tried] == [(0, ""), (0, "mailed\n")]
+
+
 def test_the_debugger_opens_where_the_handler_has_raised(env: dict[str, str]) -> None:
     with Terminal(["try", "write", '{"fail": true}', "--pdb"], ROOT, env) as terminal:
         terminal.shows("(Pdb) ")

@@ -4,8 +4,11 @@ import asyncio
 import os
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+
+import psycopg
 
 from supervisor import Batch, Job, Snooze, handler, middleware, on_error, on_worker_start
 
@@ -63,6 +66,47 @@ async def stop_async(job: Job) -> int:
     first = look(1)
     await asyncio.sleep(0.01)
     return first + await job.step("look", look, 2)
+
+
+@handler("stop.caught")
+def stop_caught(job: Job, everything: bool) -> None:
+    with suppress(BaseException if everything else Exception):
+        look(1)
+    print("went on")
+
+
+@handler("group")
+async def group() -> None:
+    async def member(by: int) -> None:
+        divide(by)
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(member(0))
+
+
+@handler("script")
+def script(job: Job, last: str, plain_cursor: bool = False) -> None:
+    with job.transaction() as conn:
+        conn.execute(WRITE, [job.id])
+        (psycopg.Cursor(conn) if plain_cursor else conn).execute(last.encode())
+
+
+@handler("locked out", timeout=0.5)
+def locked_out(job: Job) -> None:
+    with job.step_transaction("lock") as conn:
+        conn.execute("select pg_advisory_xact_lock(7)")
+    with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as own:
+        own.execute("select pg_advisory_xact_lock(7)")
+
+
+@handler("listened")
+def listened(job: Job) -> None:
+    from sqlalchemy import event
+
+    from supervisor.sqlalchemy import job_session
+
+    with job_session(job) as session:
+        event.listen(session, "after_commit", lambda _: print("mailed"))
 
 
 @handler("hang.plain")

@@ -396,3 +396,75 @@ def test_jobs_at_gates_run_when_they_may_and_no_rate_is_waited_for(
     assert sorted(ran[6:]) == sorted(job.id for job in (later, first, second))
     conn.rollback()
     assert nothing_is_left(shop)
+
+
+def drained_blocks(conn: psycopg.Connection[Any], blocks: list[str], *, is_async: bool) -> list[Any]:
+    """Run each text in a step transaction of one job. Returns the last row of each, or the class of its error."""
+    seen: list[Any] = []
+
+    def plain(job: Job) -> None:
+        for block in blocks:
+            try:
+                with job.step_transaction("block") as lent:
+                    cursor = lent.execute(block.encode())
+                    row = cursor.fetchone() if cursor.description else None
+                seen.append(row)
+            except (psycopg.Error, RuntimeError) as error:
+                seen.append(type(error))
+
+    async def awaiting(job: Job) -> None:
+        for block in blocks:
+            try:
+                async with job.step_transaction("block") as lent:
+                    cursor = await lent.execute(block.encode())
+                    row = await cursor.fetchone() if cursor.description else None
+                seen.append(row)
+            except (psycopg.Error, RuntimeError) as error:
+                seen.append(type(error))
+
+    handler("d.blocks")(awaiting if is_async else plain)
+    enqueue(conn, "d.blocks", {})
+    assert [(ran.status, ran.error) for ran in drain(conn)] == [("done", None)]
+    return seen
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_what_a_transaction_sets_and_opens_ends_with_it(conn: psycopg.Connection[Any], is_async: bool) -> None:
+    conn.execute("set local app.tenant = 'of the test'; set local lock_timeout = '7s'; create temp table mine ()")
+    conn.execute("create function log_in() returns text language sql as $$select set_config('app.who', 'x', true)$$")
+    opens = "create temp table stage () on commit drop; declare reader cursor for select from stage"
+    sets = (
+        "set local lock_timeout = 1000; set local app.tenant = 'a'; select log_in()"
+        "; select set_config('role', current_user, true)"
+    )
+    asks = (
+        "select current_setting('lock_timeout'), current_setting('app.tenant'), current_setting('app.who'),"
+        " current_setting('role'), (select count(*) from mine)"
+    )
+    seen = drained_blocks(conn, [opens, opens, sets, asks], is_async=is_async)
+    assert seen == [None, None, None, ("7s", "of the test", "", "none", 0)]
+    conn.rollback()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_each_transaction_is_checked_as_at_its_commit(conn: psycopg.Connection[Any], is_async: bool) -> None:
+    conn.execute("create table late (n int unique deferrable initially deferred)")
+    conn.execute("create table early (n int unique deferrable)")
+    mended = "insert into {0} values (1), (1); delete from {0}"
+    blocks = {
+        "insert into late values (1), (1)": psycopg.errors.UniqueViolation,
+        "set constraints all immediate": None,
+        mended.format("late"): None,
+        "set constraints all deferred": None,
+        mended.format("early"): psycopg.errors.UniqueViolation,
+        "insert into late values (2); commit": RuntimeError,
+        "select count(*) from late": (0,),
+    }
+    assert drained_blocks(conn, list(blocks), is_async=is_async) == list(blocks.values())
+    conn.rollback()
+
+
+def test_a_violation_of_the_test_itself_fails_no_job(conn: psycopg.Connection[Any]) -> None:
+    conn.execute("create table late (n int unique deferrable initially deferred); insert into late values (1), (1)")
+    assert drained_blocks(conn, ["select 1"], is_async=False) == [(1,)]
+    conn.rollback()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from supervisor.adapters.operation import Statement
+from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.db.sending import send
 from supervisor.model.steps import PARENT_HEADER
 
@@ -51,6 +51,22 @@ update {schema}.step s
    set until = greatest(clock_timestamp(), s.until - make_interval(secs => %s::float8))
  where s.job_id = %s and s.state in ('waiting', 'begun') and s.until > clock_timestamp()
 """
+
+_LOCK_WAITS: Final = """
+select w.pid, holder, coalesce(a.query, '')
+  from (select distinct l.pid from pg_locks l where not l.granted) w
+ cross join unnest(pg_blocking_pids(w.pid)) as holder
+  left join pg_stat_activity a on a.pid = w.pid
+ where %s::int in (w.pid, holder)
+"""
+
+
+class LockWait(NamedTuple):
+    """The server process *waiter* waits in *statement* for a lock of the process *holder*."""
+
+    waiter: int
+    holder: int
+    statement: str
 
 
 class StepWait(NamedTuple):
@@ -98,10 +114,27 @@ def skip(schema: str, job_id: int, seconds: float) -> Operation[None]:
     yield from send(schema, _SKIP, seconds, job_id)
 
 
-def commit_problem() -> Operation[str | None]:
-    """The error that deferred constraints would raise at a commit. After one, the transaction is aborted."""
+def backend() -> Operation[int]:
+    """The server process of this transaction."""
+    return int((yield Statement("select pg_backend_pid()"))[0][0])
+
+
+def lock_waits(pid: int) -> Operation[list[LockWait]]:
+    """The waits for locks in which the server process *pid* waits or is waited for."""
+    return [LockWait(*row) for row in (yield Statement(_LOCK_WAITS, (pid,)))]
+
+
+def mark() -> Operation[None]:
+    """Mark this transaction for `back_to_mark`."""
+    yield Statement("savepoint supervisor_try")
+
+
+def back_to_mark() -> Operation[bool]:
+    """Undo all since `mark`. False if that transaction has ended."""
     try:
-        yield Statement("set constraints all immediate")
-    except Exception as error:  # a trigger may raise any error, and Django wraps it
-        return f"{type(error).__name__}: {error}"
-    return None
+        yield Statement("rollback to savepoint supervisor_try")
+    except Exception as error:
+        if sqlstate(error) not in ("25P01", "3B001"):
+            raise
+        return False
+    return True

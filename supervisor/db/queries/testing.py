@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
+from supervisor.db.queries.commits import never_commit
 from supervisor.db.queries.run_ends import finishing
 from supervisor.db.queries.steps import EndOfJob, noted, readable
 from supervisor.db.sending import array, ask, send
@@ -137,23 +138,6 @@ update {schema}.job j
 returning j.id, j.claims, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text, j.attempts,
           j.max_attempts, j.crashes, false, extract(epoch from j.timeout)::float8,
           extract(epoch from j.created_at)::float8, extract(epoch from j.run_at)::float8
-"""
-
-# Two equal values violate a deferred constraint, so the commit fails.
-_NEVER_COMMIT: Final = """
-create temporary table supervisor_rehearsal (never integer unique deferrable initially deferred) on commit drop
-"""
-
-# The error at the end undoes the block, so the rows that forbid a commit are back, and all checks are deferred again.
-_AS_AT_COMMIT: Final = """
-do $$
-begin
-    delete from pg_temp.supervisor_rehearsal;
-    set constraints all immediate;
-    raise sqlstate 'QS0RH';
-exception when sqlstate 'QS0RH' then
-end
-$$
 """
 
 _LISTED: Final = """
@@ -366,23 +350,10 @@ def unguard(adapter: Adapter) -> Operation[bool]:
     return not undone
 
 
-def never_commit() -> Operation[None]:
+def begin_rehearsal() -> Operation[None]:
     """Begin a transaction that may write, but in which every commit fails."""
     yield Statement("set transaction read write")
-    yield Statement(_NEVER_COMMIT)
-    yield Statement("insert into supervisor_rehearsal values (1), (1)")
-
-
-def commit_problem() -> Operation[str | None]:
-    """The error that deferred constraints and triggers would raise at a commit now, apart from `never_commit`."""
-    problem = None
-    yield Statement("savepoint supervisor_trial")
-    try:
-        yield Statement(_AS_AT_COMMIT)
-    except Exception as error:  # a trigger may raise any error
-        problem = f"{type(error).__name__}: {error}"
-    yield from undo_trial()
-    return problem
+    yield from never_commit()
 
 
 def begin_trial(adapter: Adapter) -> Operation[bool]:

@@ -1,0 +1,123 @@
+"""Makes a handler's transaction on the caller's connection end like one in a worker, although it is a savepoint.
+
+    savepoint --> note the session --> the handler's block --> what a commit does --> release
+                                                                    '--> its error undoes the block, and is raised
+
+Always true: a statement that would end the caller's transaction is refused before it is sent.
+
+Elsewhere: the statements (db/queries/commits.py); lending the connection (job_services.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from psycopg import pq
+
+from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter, async_transaction
+from supervisor.adapters.step_writes import checking
+from supervisor.adapters.writes import ends_transaction, text_of
+from supervisor.db.queries import commits as commits_sql
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.db.queries.commits import BeforeBlock
+
+_CUSTOM_SETTING: Final = re.compile(
+    r"""(?:\bset\s+(?:local\s+|session\s+)?"?|')([a-z_]\w*(?:\.[a-z_]\w*)+)["'\s=]""", re.IGNORECASE
+)
+_SETS: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
+
+
+class Savepoints:
+    """The transactions of handlers on one connection. Outside of a transaction of the caller they are real ones.
+
+    Attributes:
+        refused: The last error that a commit would have raised.
+    """
+
+    def __init__(self) -> None:
+        self.refused: Exception | None = None
+        self._of_functions: set[str] | None = None
+
+    @contextmanager
+    def block(self, conn: Any) -> Iterator[None]:
+        """Surround a transaction on the sync psycopg connection *conn*."""
+        if conn.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+            yield
+            return
+        adapter = PsycopgAdapter(conn)
+        with conn.transaction():
+            before = adapter.run(self._begin())
+            with refusing_ends(conn, before.settings):
+                yield
+            adapter.run(self._end(before))
+
+    @asynccontextmanager
+    async def async_block(self, conn: Any) -> AsyncIterator[None]:
+        """Do what `block` does, on an async connection."""
+        if conn.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+            yield
+            return
+        adapter = PsycopgAsyncAdapter(conn)
+        async with async_transaction(conn):
+            before = await adapter.run(self._begin())
+            with refusing_ends(conn, before.settings):
+                yield
+            await adapter.run(self._end(before))
+
+    def _begin(self) -> Operation[BeforeBlock]:
+        if self._of_functions is None:
+            self._of_functions = {name for text in (yield from commits_sql.setters()) for name in _named(text)}
+        return (yield from commits_sql.note(self._of_functions))
+
+    def _end(self, before: BeforeBlock) -> Operation[None]:
+        try:
+            yield from commits_sql.as_at_commit(before)
+        except Exception as error:
+            self.refused = error
+            raise
+
+
+@contextmanager
+def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator[None]:
+    """Let the cursors of the psycopg connection *conn* refuse COMMIT and ROLLBACK.
+
+    Args:
+        settings: Gets the value that each custom setting has before a statement sets it.
+    """
+
+    def check(_: Any, statement: Any, params: Any) -> None:
+        text = text_of(statement, conn)
+        if ends_transaction(text):
+            raise RuntimeError(
+                "a statement with COMMIT or ROLLBACK was not sent: it would end the transaction in which the whole job "
+                "runs here. In a worker it would end the job's transaction too early. Remove it: the end of a block "
+                "commits, and an error rolls back"
+            )
+        if settings is not None and _SETS.search(text):
+            for name in _named(f"{text} {params!r}") - settings.keys():
+                settings[name] = _setting(conn.pgconn, name)
+
+    usual = conn.cursor_factory
+    conn.cursor_factory = checking(usual, check)
+    try:
+        yield
+    finally:
+        conn.cursor_factory = usual
+
+
+def _named(text: str) -> set[str]:
+    """The words in *text* that may be names of custom settings."""
+    return {name.lower() for name in _CUSTOM_SETTING.findall(text)}
+
+
+def _setting(session: Any, name: str) -> str:
+    """The value of a custom setting. It asks libpq itself, because the cursor of an async connection cannot await."""
+    if session.transaction_status != pq.TransactionStatus.INTRANS or session.pipeline_status != pq.PipelineStatus.OFF:
+        return ""
+    answer = session.exec_params(b"select current_setting($1, true)", [name.encode()])
+    return bytes(answer.get_value(0, 0) or b"").decode(errors="replace") if answer.ntuples else ""

@@ -1,0 +1,93 @@
+"""Tells a person why the job in the foreground does not go on: a lock, or a run beyond its timeout.
+
+The job's locks last as long as its one transaction. So a connection that the handler opens itself can wait for ever,
+and PostgreSQL sees no deadlock in that.
+
+Always true: it only looks, on a connection of its own, which it opens once the job has taken a second.
+
+Elsewhere: running the job (foreground.py).
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.db.queries import foreground as foreground_sql
+from supervisor.runtime.formatting import first_line, length
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.foreground import LockWait
+    from supervisor.worker.run import Run
+
+_LOOK_S: Final = 1.0
+
+
+def overdue(run: Run, until: float) -> str | None:
+    """A line about a run that a worker would have stopped before *until*."""
+    limit_s = run.job.timeout_s or (run.handler.timeout if run.handler else None)
+    if limit_s is None or until - run.started <= limit_s:
+        return None
+    return f"{run.job.kind} has taken {length(until - run.started)}: a worker would have stopped it after {limit_s:g} s"
+
+
+@contextmanager
+def reported(driver: Any, current: Callable[[], Run | None], tell: Callable[[str], None]) -> Iterator[None]:
+    """Watch the transaction of the psycopg connection *driver*, and the *current* run. Each stall is told once."""
+    address = make_conninfo(driver.info.dsn, password=driver.info.password or None, connect_timeout=5)
+    pid = PsycopgAdapter(driver).run(foreground_sql.backend())
+    over = threading.Event()
+
+    def watch() -> None:
+        told: set[object] = set()
+        earlier: list[LockWait] = []
+        with ExitStack() as stack:
+            looks: PsycopgAdapter | None = None
+            while not over.wait(_LOOK_S):
+                run = current()
+                late = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
+                if run and late and run.key not in told and not _in_debugger():
+                    told.add(run.key)
+                    tell(late)
+                try:
+                    looks = looks or PsycopgAdapter(stack.enter_context(psycopg.connect(address, autocommit=True)))
+                    waits = looks.run(foreground_sql.lock_waits(pid))
+                except psycopg.Error as error:
+                    tell(f"waits for locks are not reported: {first_line(str(error))}")
+                    return
+                for wait in waits:
+                    if wait in earlier and wait not in told:
+                        told.add(wait)
+                        tell(_words(wait, pid))
+                earlier = waits
+
+    threading.Thread(target=watch, name="stalls", daemon=True).start()
+    try:
+        yield
+    finally:
+        over.set()
+
+
+def _words(wait: LockWait, pid: int) -> str:
+    statement = first_line(" ".join(wait.statement.split()), 200)
+    if wait.waiter == pid:
+        return f"the job waits for a lock of another connection (server process {wait.holder}): {statement}"
+    return (
+        f"another connection (server process {wait.waiter}) waits for a lock of this job: {statement}. Here the job "
+        "keeps its locks until the command ends. If the handler waits for that connection, it waits for ever: press "
+        "Ctrl-C, and make that write in a job.step_transaction()"
+    )
+
+
+def _in_debugger() -> bool:
+    stacks = map(traceback.walk_stack, sys._current_frames().values())
+    return any(frame.f_globals.get("__name__") == "bdb" for stack in stacks for frame, _ in stack)
