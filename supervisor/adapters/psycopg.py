@@ -17,6 +17,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
+from psycopg.conninfo import make_conninfo
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter, check_statement
@@ -56,6 +57,25 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
     finally:
         del other.pgconn  # else the driver warns that it was not closed
         session.notice_handler, session.notify_handler = handlers
+
+
+def is_idle(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
+    """Whether no transaction has begun on *conn*."""
+    return conn.pgconn.transaction_status == _IDLE
+
+
+def address_of(conn: Connection[Any]) -> str:
+    """The address for another connection like *conn*."""
+    return make_conninfo(conn.info.dsn, password=conn.info.password or None)
+
+
+def setting_now(conn: Connection[Any] | AsyncConnection[Any], name: str) -> str:
+    """The value of a setting in the open transaction; empty if it has none, or *conn* is busy. It never awaits."""
+    session = conn.pgconn
+    if session.transaction_status != pq.TransactionStatus.INTRANS or session.pipeline_status != _NO_PIPELINE:
+        return ""
+    answer = session.exec_params(b"select current_setting($1, true)", [name.encode()])
+    return bytes(answer.get_value(0, 0) or b"").decode(conn.info.encoding) if answer.ntuples else ""
 
 
 def async_transaction(conn: AsyncConnection[Any]) -> AbstractAsyncContextManager[Any]:

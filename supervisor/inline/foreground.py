@@ -165,7 +165,7 @@ class Foreground(Runs):
         adapter.run(foreground_sql.mark())
         driver = adapter.driver
         try:
-            with refusing_ends(driver), stalls.reported(driver, self.current_run, self._tell):
+            with refusing_ends(driver), stalls.reported(driver, self.schema, self.current_run, self._tell):
                 tried = cast("Tried", carry_out(adapter, self._trying(handler, payload)))
         except Exception as error:
             adapter.take_rollback_mark()

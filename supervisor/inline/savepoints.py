@@ -15,9 +15,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from psycopg import pq
-
-from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter, async_transaction
+from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter, async_transaction, is_idle, setting_now
 from supervisor.adapters.step_writes import checking
 from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.queries import commits as commits_sql
@@ -46,7 +44,7 @@ class Savepoints:
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
         """Surround a transaction on the sync psycopg connection *conn*."""
-        if conn.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+        if is_idle(conn):
             yield
             return
         adapter = PsycopgAdapter(conn)
@@ -59,7 +57,7 @@ class Savepoints:
     @asynccontextmanager
     async def async_block(self, conn: Any) -> AsyncIterator[None]:
         """Do what `block` does, on an async connection."""
-        if conn.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+        if is_idle(conn):
             yield
             return
         adapter = PsycopgAsyncAdapter(conn)
@@ -100,7 +98,7 @@ def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator
             )
         if settings is not None and _SETS.search(text):
             for name in _named(f"{text} {params!r}") - settings.keys():
-                settings[name] = _setting(conn.pgconn, name)
+                settings[name] = setting_now(conn, name)
 
     usual = conn.cursor_factory
     conn.cursor_factory = checking(usual, check)
@@ -113,11 +111,3 @@ def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator
 def _named(text: str) -> set[str]:
     """The words in *text* that may be names of custom settings."""
     return {name.lower() for name in _CUSTOM_SETTING.findall(text)}
-
-
-def _setting(session: Any, name: str) -> str:
-    """The value of a custom setting. It asks libpq itself, because the cursor of an async connection cannot await."""
-    if session.transaction_status != pq.TransactionStatus.INTRANS or session.pipeline_status != pq.PipelineStatus.OFF:
-        return ""
-    answer = session.exec_params(b"select current_setting($1, true)", [name.encode()])
-    return bytes(answer.get_value(0, 0) or b"").decode(errors="replace") if answer.ntuples else ""

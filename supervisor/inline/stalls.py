@@ -15,14 +15,13 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-import psycopg
-from psycopg.conninfo import make_conninfo
-
-from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.adapters.psycopg import PsycopgAdapter, address_of
 from supervisor.db.queries import foreground as foreground_sql
+from supervisor.db.queries import operator as operator_sql
+from supervisor.errors import SupervisorError
 from supervisor.runtime.formatting import first_line, length
 
 if TYPE_CHECKING:
@@ -41,34 +40,40 @@ def overdue(run: Run, until: float) -> str | None:
 
 
 @contextmanager
-def reported(driver: Any, current: Callable[[], Run | None], tell: Callable[[str], None]) -> Iterator[None]:
+def reported(
+    driver: Any, schema: str, current: Callable[[], Run | None], tell: Callable[[str], None]
+) -> Iterator[None]:
     """Watch the transaction of the psycopg connection *driver*, and the *current* run. Each stall is told once."""
-    address = make_conninfo(driver.info.dsn, password=driver.info.password or None, connect_timeout=5)
+    address = address_of(driver)
     pid = PsycopgAdapter(driver).run(foreground_sql.backend())
     over = threading.Event()
 
-    def watch() -> None:
+    def look(adapter: PsycopgAdapter) -> None:
         told: set[object] = set()
         earlier: list[LockWait] = []
-        with ExitStack() as stack:
-            looks: PsycopgAdapter | None = None
-            while not over.wait(_LOOK_S):
-                run = current()
-                late = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
-                if run and late and run.key not in told and not _in_debugger():
-                    told.add(run.key)
-                    tell(late)
-                try:
-                    looks = looks or PsycopgAdapter(stack.enter_context(psycopg.connect(address, autocommit=True)))
-                    waits = looks.run(foreground_sql.lock_waits(pid))
-                except psycopg.Error as error:
-                    tell(f"waits for locks are not reported: {first_line(str(error))}")
-                    return
-                for wait in waits:
-                    if wait in earlier and wait not in told:
-                        told.add(wait)
-                        tell(_words(wait, pid))
-                earlier = waits
+        while not over.is_set():
+            run = current()
+            late = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
+            if run and late and run.key not in told and not _in_debugger():
+                told.add(run.key)
+                tell(late)
+            waits = adapter.run(foreground_sql.lock_waits(pid))
+            for wait in waits:
+                if wait in earlier and wait not in told:
+                    told.add(wait)
+                    tell(_words(wait, pid))
+            earlier = waits
+            over.wait(_LOOK_S)
+
+    def watch() -> None:
+        if over.wait(_LOOK_S):
+            return
+        try:
+            with operator_sql.connect(address, schema, statement_timeout_s=10.0, connect_timeout_s=10.0) as conn:
+                look(PsycopgAdapter(conn))
+        except SupervisorError as error:
+            if not over.is_set():
+                tell(f"waits for locks are not reported: {error}")
 
     threading.Thread(target=watch, name="stalls", daemon=True).start()
     try:
