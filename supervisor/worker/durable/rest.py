@@ -45,6 +45,8 @@ _AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
 _IN_THREAD: Final = "run_sync_in_worker_thread"
 _TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
 
+_no_collection: Final = threading.RLock()
+
 
 class BranchStates:
     """The branches of a run at this moment. Use it on the event loop, without an `await` in between."""
@@ -222,7 +224,7 @@ class BranchStates:
 
     @cached_property
     def _frames(self) -> dict[int, FrameType]:
-        return sys._current_frames()
+        return _current_frames()
 
     @cached_property
     def _threads(self) -> set[int | None]:
@@ -231,6 +233,22 @@ class BranchStates:
     @cached_property
     def _pools(self) -> Counter[Any]:
         return Counter(one.pool for one in self._all if one.thread is not None)
+
+
+def _current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread.
+
+    Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
+    thread run that starts or ends, both wait for ever.
+    """
+    with _no_collection:
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return sys._current_frames()
+        finally:
+            if collects:
+                gc.enable()
 
 
 def awaits_thread(coroutine: Any) -> bool:
