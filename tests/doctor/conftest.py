@@ -145,7 +145,7 @@ def matching(report: Report, check: str, level: Level, *words: str) -> list[Find
 
 def run_command(command: str, address: str, **env: str) -> subprocess.CompletedProcess[str]:
     """Run a command of `supervisor` as it is printed."""
-    kept = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG"))}
+    kept = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG", "COLUMNS"))}
     return warm.run(
         [sys.executable, "-m", *command.split()],
         cwd=ROOT,

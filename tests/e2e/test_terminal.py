@@ -24,7 +24,7 @@ from supervisor import Job, Snooze, handler
 @handler("greet")
 async def greet() -> None:
     logging.getLogger("shop").info("greeting \\x1b[2J")
-    print("password:", os.environ.get("SHOP_PASSWORD"))
+    print(f"password: {os.environ.get('SHOP_PASSWORD')}\\n", end="")  # at once, or the log may come in between
 
 @handler("book")
 def book(job: Job) -> None:

@@ -169,6 +169,7 @@ async def test_a_look_costs_the_same_under_an_old_snapshot(db: Database, statist
             conn.execute("insert into supervisor.outbox (topic, key) select 't', 'k' || generate_series(0, 1999)")
             seen = await drain()
         scans = "select seq_scan::int from pg_stat_user_tables where relname = 'outbox'"
+        db.execute("select pg_stat_force_next_flush()")  # or its earlier question may be counted late
         before = db.value(scans)
         last = (cost_of_look(db, positions, seen), cost_of_confirming(db, led))
         # One level of the index more, and the ends of what each part had.

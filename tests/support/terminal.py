@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
+import pytest
+
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
@@ -64,7 +66,8 @@ class Terminal:
 
     def shows(self, text: str, times: int = 1) -> None:
         """Wait until *text* has appeared so many *times*."""
-        wait_until(lambda: self._process.poll() is not None or self.text.count(text) >= times, 60, f"it shows {text!r}")
+        with suppress(pytest.fail.Exception):  # the next line says what it shows instead
+            wait_until(lambda: self._process.poll() is not None or self.text.count(text) >= times, 60, "it shows it")
         assert self.text.count(text) >= times, self.text
 
     def type(self, keys: str) -> None:

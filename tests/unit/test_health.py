@@ -149,6 +149,7 @@ def test_a_slow_page_delays_no_probe_and_is_made_once_for_all_who_wait(served: S
 
 
 def test_clients_that_never_finish_asking_cannot_keep_probes_out(served: Served) -> None:
+    threads = threading.active_count()  # other tests of this process may have left some
     slow = [served.connect() for _ in range(3 * MAX_CONNECTIONS)]
     for client in slow:
         with contextlib.suppress(OSError):
@@ -157,7 +158,7 @@ def test_clients_that_never_finish_asking_cannot_keep_probes_out(served: Served)
     for _ in range(20):
         assert served.get("/livez")[0] == 200
     assert time.monotonic() - began < 5
-    assert threading.active_count() < 20
+    assert threading.active_count() < threads + 10
     assert len(served.server._clients) <= MAX_CONNECTIONS
     for client in slow:
         client.close()

@@ -18,11 +18,15 @@ import psycopg
 
 from supervisor import adapters, cancel_jobs, enqueue_many, retry_jobs, signal
 from supervisor.db.queries import testing as testing_sql
-from supervisor.inline.due_jobs import carry_out
 from supervisor.testing.deaths import DeathPlan, MortalRuns
 from tests.durable.programs import world
 from tests.durable.programs.handlers import job_of
 from tests.durable.programs.judge import Observed
+
+try:
+    from supervisor.inline.due_jobs import carry_out
+except ModuleNotFoundError:  # release 0.2.0
+    from supervisor.testing.due_jobs import carry_out
 
 _SCHEMA = "supervisor"
 _APPLICATION = "drained programs"
