@@ -26,8 +26,9 @@ from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.job_commands import FORMS, CommandForm
 from supervisor.cli.matching_jobs import carry_out, in_words, look
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
-from supervisor.cli.selection import chosen, filter_options, option_of
+from supervisor.cli.selection import as_wrong_use, chosen, filter_options, option_of
 from supervisor.control.commands import JobCommand
+from supervisor.control.jobs import DeleteJobs
 from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.runtime import exit_codes
 
@@ -54,7 +55,8 @@ def command(kind: type[JobCommand]) -> Callable[..., None]:
     form = FORMS.get(kind)
 
     def run(**options: Any) -> None:
-        _give(_made(form, options) if form else CommandForm(kind()), _jobs(kind, options), _made(How, options))
+        with as_wrong_use():
+            _give(_made(form, options) if form else CommandForm(kind()), _jobs(kind, options), _made(How, options))
 
     ids = Parameter("ids", Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=_IDS)
     own = _parameters(form).values() if form else ()
@@ -78,7 +80,7 @@ def _jobs(kind: type[JobCommand], options: Mapping[str, Any]) -> Selection | lis
         raise wrong_use("[ID]...", f"or a filter ({', '.join(map(option_of, CONDITIONS))}) is needed, and not both")
     if options["ids"]:
         return sorted(set(options["ids"]))
-    return chosen(options, lambda values: kind.select({"status": kind.statuses, **values}))
+    return chosen(options, lambda values: kind.select({"status": kind.statuses, **values}), strict=kind is DeleteJobs)
 
 
 def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
@@ -94,11 +96,13 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
             jobs = replace(jobs, among=tuple(sorted(planned)))
     settings = load(database_url=how.database_url, schema=how.schema)
     if how.dry_run and isinstance(jobs, Selection):
-        found = look(settings, jobs, how.plan)
+        found, spared = look(given, settings, jobs, how.plan)
         if how.as_json:
-            output.print_json({"jobs": found.total, "more": found.more, "first": found.ids})
+            running = {"running": spared} if given.spares_running else {}
+            output.print_json({"jobs": found.total, "more": found.more, "first": found.ids, **running})
         else:
-            output.console().print(f"would {given.verb} {in_words(found)}", style="yellow")
+            left = f", and leave {spared:,} running jobs alone" if spared else ""
+            output.console().print(f"would {given.verb} {in_words(found)}{left}", style="yellow")
         return
     if not how.dry_run and form.instead(settings, jobs, as_json=how.as_json):
         return

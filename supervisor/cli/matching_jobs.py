@@ -14,6 +14,7 @@ Elsewhere: the batches (control/paging.py); options, output and exit codes (bulk
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import typer
@@ -40,16 +41,27 @@ def in_words(found: paging.Counted) -> str:
     return f"{count(found.total, found.more)} jobs{some if found.ids else ''}"
 
 
-def look(settings: Settings, wanted: Selection, plan_file: str | None) -> paging.Counted:
-    """Find the jobs that a command with this filter would reach. Write all their ids to *plan_file*, if it is given."""
+def look(
+    command: JobCommand, settings: Settings, wanted: Selection, plan_file: str | None
+) -> tuple[paging.Counted, int]:
+    """Find the jobs that *command* would change, and count the running ones that it would leave alone.
+
+    Write the ids of both to *plan_file*, if it is given.
+    """
     from supervisor.cli.common import connection
 
+    schema, spared = settings.schema_, list[int]()
+    most, kept = (COUNTED, _NAMED) if plan_file is None else (None, None)
     with connection(settings) as conn:
-        if plan_file is None:
-            return PsycopgAdapter(conn).run(paging.count(settings.schema_, wanted, most=COUNTED, kept=_NAMED))
-        found = PsycopgAdapter(conn).run(paging.count(settings.schema_, wanted, kept=None))
-    plan.write(plan_file, found.ids)
-    return found._replace(ids=found.ids[:_NAMED])
+        adapter = PsycopgAdapter(conn)
+        adapter.run(command.check(schema, wanted))
+        if command.spares_running and "running" in wanted.statuses:
+            spared = adapter.run(paging.count(schema, replace(wanted, statuses=("running",)), kept=None)).ids
+            wanted = replace(wanted, statuses=tuple(one for one in wanted.statuses if one != "running"))
+        found = adapter.run(paging.count(schema, wanted, most=most, kept=kept))
+    if plan_file is not None:
+        plan.write(plan_file, sorted({*found.ids, *spared}))
+    return found._replace(ids=found.ids[:_NAMED]), len(spared)
 
 
 def carry_out(

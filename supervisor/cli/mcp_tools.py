@@ -20,10 +20,11 @@ from types import UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 import typer
-from pydantic import BaseModel, ConfigDict, Field, create_model
+from pydantic import BaseModel, ConfigDict, Field, StrictFloat, StrictInt, create_model
 from typer.models import ArgumentInfo, ParameterInfo
 
 from supervisor.control.jobs import COMMANDS
+from supervisor.control.selection import Condition
 
 READS: Final = (
     "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs failures", "queues list",
@@ -126,11 +127,11 @@ def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
     for name, parameter in parameters.items():
         if name in _OURS:
             continue
-        kind, info = get_args(parameter.annotation)[:2]
+        kind, info, *more = get_args(parameter.annotation)
         assert isinstance(info, ParameterInfo)
         required = parameter.default is inspect.Parameter.empty
         fields[name] = (
-            _plain(kind),
+            _of_condition(more[0]) if more and isinstance(more[0], Condition) else _plain(kind),
             Field(
                 ... if required else parameter.default,
                 alias=name.removesuffix("_"),
@@ -146,6 +147,13 @@ def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
     model = create_model(command, __config__=ConfigDict(extra="forbid"), **fields)
     text = " ".join((inspect.getdoc(function) or "").split())
     return CommandTool(command, text, model, options, "yes" in parameters, "by" in parameters, "plan" in parameters)
+
+
+def _of_condition(one: Condition) -> Any:
+    """The type of an argument of the filter. An id or a length of time may be a number."""
+    if one.many:
+        return _plain(list[str])
+    return str if one.read is str else StrictInt | StrictFloat | str
 
 
 def _plain(kind: Any) -> Any:

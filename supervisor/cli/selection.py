@@ -8,12 +8,13 @@ Elsewhere: the conditions (control/selection.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from inspect import Parameter, Signature, signature
 from typing import Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import wrong_use
+from supervisor.cli.error_report import say, wrong_use
 from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
@@ -31,7 +32,7 @@ def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
         if name == "status":
             words, text = [*words, "-s"], f"{', '.join(status_words(statuses))}; repeatable."
         option = typer.Option(*words, metavar=one.metavar, help=text, show_default=False)
-        kind = Annotated[list[str] | None, option] if one.many else Annotated[str | None, option]
+        kind = Annotated[list[str] | None, option, one]  # always a list, so that a repeated option is noticed
         yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=kind)
 
 
@@ -42,11 +43,39 @@ def with_filter_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def chosen(options: Mapping[str, Any], select: Callable[[dict[str, Any]], Selection]) -> Selection:
-    """What *select* makes of those *options* that are conditions."""
+def chosen(
+    options: Mapping[str, Any], select: Callable[[dict[str, Any]], Selection], *, strict: bool = False
+) -> Selection:
+    """What *select* makes of those *options* that are conditions. *strict* refuses what could be read as "either"."""
+    texts: dict[str, Any] = {}
+    for name, one in CONDITIONS.items():
+        if not (values := options[name]):
+            continue
+        texts[name] = values if one.many else values[-1]
+        if not one.many and len(set(values)) > 1:
+            problem = f"is given {len(values)} times, but takes one value"
+            if strict:
+                raise wrong_use(option_of(name), f"{problem}: give the command once for each")
+            say(f"{option_of(name)} {problem}: only the last one counts")
+    if strict and any("," in tag for tag in texts.get("tags", ())):
+        raise wrong_use(
+            "--tag", "takes no comma: repeat --tag for jobs that have all tags, or give the command once for each tag"
+        )
+    with as_wrong_use():
+        wanted = select(from_texts(texts))
+    if len(tags := wanted.conditions.get("tags", ())) > 1:
+        say(f"only jobs that have all {len(tags)} tags match: {' and '.join(tags)}")
+    return wanted
+
+
+@contextmanager
+def as_wrong_use() -> Iterator[None]:
+    """Report a condition that is refused under the name of its option."""
     try:
-        return select(from_texts({name: options[name] for name in CONDITIONS}))
+        yield
     except InvalidJob as error:
+        if error.field not in CONDITIONS:
+            raise
         raise wrong_use(option_of(error.field), error.reason) from None
 
 

@@ -5,7 +5,7 @@
 The command line, MCP, the dashboard and Django's admin make their commands from the classes in `jobs.COMMANDS`.
 
 Always true: an answer counts what the database has done, not what was asked for. On an autocommit connection each batch
-is committed by itself.
+is committed by itself. If a command changes other jobs too, it lists the jobs that match before it changes the first.
 
 Elsewhere: the commands (jobs.py); the filter (selection.py); the batches (paging.py).
 """
@@ -13,7 +13,7 @@ Elsewhere: the commands (jobs.py); the filter (selection.py); the batches (pagin
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -66,6 +66,8 @@ class JobCommand(ABC):
         why_left: Why it leaves jobs alone that it has found.
         final: It cannot be undone. Pages then ask before they send it, even for one job.
         permission: The action in the name of Django's permission for it.
+        spreads_as: The status that it gives to its jobs, if it also gives that to jobs that belong to them.
+        spares_running: It finds running jobs, but leaves them alone.
     """
 
     name: ClassVar[str]
@@ -79,11 +81,26 @@ class JobCommand(ABC):
     why_left: ClassVar[str] = ""
     final: ClassVar[bool] = False
     permission: ClassVar[str] = "change"
+    spreads_as: ClassVar[str | None] = None
+    spares_running: ClassVar[bool] = False
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         """The jobs that this command reaches with the conditions *values*. Raises InvalidJob."""
         return select({**values, "status": values.get("status", cls.usual)}, cls.statuses, any_name=any_name)
+
+    def check(self, schema: str, wanted: Selection) -> Operation[None]:
+        """Raise InvalidJob if the filter would miss jobs that the database has."""
+        yield from ()
+
+    def disturbs(self, wanted: Selection) -> bool:
+        """Whether one batch can change which of the later jobs match and need the command."""
+        return False
+
+    def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
+        """Selects those of *ids* that the command must still reach. They matched *wanted* when it began."""
+        statuses = dict.fromkeys("queued" if one in ("scheduled", "waiting") else one for one in wanted.statuses)
+        return Selection(tuple(statuses), among=tuple(sorted(set(ids))))
 
     @abstractmethod
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
@@ -97,14 +114,23 @@ class JobCommand(ABC):
         watch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
         """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the size of the batch."""
-        answer = Answer()
+        answer, unmet = Answer(), set[int]()
+        if isinstance(jobs, Selection):
+            yield from self.check(schema, jobs)
+            if self.spreads_as or self.disturbs(jobs):
+                unmet.update((yield from paging.count(schema, jobs, start, kept=None)).ids)
+                jobs = self.listed(jobs, unmet)
 
         def use(batch: list[int]) -> Operation[None]:
             yield from self.apply(schema, batch, answer)
+            unmet.difference_update(batch)
             if watch is not None:
                 watch(answer, len(batch))
 
         yield from paging.batches(schema, jobs, use, start)
+        if self.spreads_as and unmet:  # earlier batches may have taken them along
+            along = Selection((self.spreads_as,), among=tuple(sorted(unmet)))
+            answer.done += (yield from paging.count(schema, along)).total
         answer.left = sorted(set(answer.left))  # both rounds may have met a job
         if isinstance(jobs, Selection):
             answer.missing.clear()  # it is no error if a job ends before its batch

@@ -43,7 +43,6 @@ from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds
 from supervisor.model.new_job import check_run_at
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
-from supervisor.runtime.encryption import keyring
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -68,6 +67,7 @@ T = TypeVar("T")
 GRACE_S: Final = 5.0
 MAX_GRACE_S: Final = 86_400.0
 _NOT_GIVEN: Final = object()
+_LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
 
 
 class Cancelled(NamedTuple):
@@ -166,8 +166,12 @@ class CancelJobs(JobCommand):
     effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
     statuses = ("queued", "running")
     unfit = "neither queued nor running"
+    spreads_as = "cancelled"
 
     kill_s: float | None = None
+
+    def disturbs(self, wanted: Selection) -> bool:
+        return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
@@ -226,17 +230,26 @@ class DeleteJobs(JobCommand):
     statuses = STATUSES
     unfit = "not in the queue or its history"
     why_left = "still running; cancel first, and delete again after the run has stopped"
-    final = True
+    final = spares_running = True
 
-    @classmethod
-    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        if values.get("payload_contains") is not None and keyring() is not None:
+    def check(self, schema: str, wanted: Selection) -> Operation[None]:
+        if "payload_contains" not in wanted.conditions:
+            return
+        if hidden := (yield from paging.count(schema, wanted.unreadable(), most=0, kept=1)).ids:
             raise InvalidJob(
                 "payload_contains",
-                "cannot search payloads, because SUPERVISOR_PAYLOAD_KEYS encrypts them, and jobs would be missed: "
+                f"cannot search encrypted payloads, such as that of job {hidden[0]}, so jobs would be missed: "
                 "select the jobs by tag, by key or by id",
             )
-        return super().select(values, any_name=any_name)
+
+    def disturbs(self, wanted: Selection) -> bool:
+        # It wakes and cancels queued jobs. That changes their status, their waits, their last error and their end.
+        if set(wanted.statuses) <= {"done", "dead"}:
+            return False
+        return not (set(wanted.statuses) >= set(STATUSES) and wanted.conditions.keys() <= _LASTING)
+
+    def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
+        return replace(super().listed(wanted, ids), statuses=STATUSES)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:
@@ -568,6 +581,7 @@ def _give(
         elif not dry_run:
             answer = yield from command.carry_out(where, wanted)
         else:
+            yield from command.check(where, wanted)
             others = tuple(one for one in wanted.statuses if one != "running")
             answer.done = (yield from paging.count(where, replace(wanted, statuses=others))).total
             if "running" in wanted.statuses:

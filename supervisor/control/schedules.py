@@ -191,6 +191,12 @@ def add_schedule(
     cron, tz = read_line(cron, tz)
     zone = tz or "UTC"
     check_command(name, cron=cron, tz=zone)
+    if not isinstance(kind, str) and not hasattr(kind, "kind"):
+        raise InvalidJob(
+            "kind",
+            f"must be a name or a handler, not {type(kind).__name__}: instead of handler.at(tags=...), give the "
+            "handler itself, and its options as keywords of add_schedule",
+        )
     # The handler decides the options that are not set here, so a later release can change them.
     named = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)

@@ -13,10 +13,11 @@ Elsewhere: reading the jobs that match (paging.py); the commands (jobs.py).
 import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
 
+from supervisor.control.text_search import searching
 from supervisor.db.queries.failures import check_failure
 from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
@@ -56,6 +57,11 @@ class Condition(NamedTuple):
     slow: bool = False
     address: str | None = None
 
+    @property
+    def exact(self) -> bool:
+        """Whether spaces around a typed text are part of the value."""
+        return self.metavar == "TEXT"
+
 
 def _age(name: str, value: object) -> float:
     return check_seconds(name, value, _MOST_AGE_S, zero=True)
@@ -82,7 +88,9 @@ def _read_id(text: str) -> object:
 
 
 def _contained(name: str, value: object) -> dict[str, object]:
-    """A JSON object or array must be contained in the payload. Any other text must occur in it, as it is or escaped.
+    """A JSON object or array must be contained in the payload. A text may occur in it, as it is or escaped.
+
+    The text of an object counts only inside a string, so that it does not match a nested object.
 
     JSON that PostgreSQL's jsonb cannot store (NUL, lone surrogates, huge numbers) counts as text.
     """
@@ -94,9 +102,10 @@ def _contained(name: str, value: object) -> dict[str, object]:
         sound = json.dumps(parsed, ensure_ascii=False, allow_nan=False).encode("utf-8")
     except (ValueError, RecursionError):
         parsed, sound = None, b""
+    escaped = json.dumps(text, ensure_ascii=False)[1:-1]
     if isinstance(parsed, dict | list) and b"\\u0000" not in sound:
-        return {"json": text}
-    return {"texts": sorted({text.lower(), json.dumps(text, ensure_ascii=False)[1:-1].lower()})}
+        return {"json": text, **searching([escaped] if isinstance(parsed, dict) else [text, escaped])}
+    return searching([text, escaped])
 
 
 class JobFilter(TypedDict, total=False):
@@ -117,7 +126,9 @@ class JobFilter(TypedDict, total=False):
     key: Annotated[str | None, Condition("Only jobs with this unique, ordering, concurrency or rate key.", check_key)]
     tags: Annotated[
         str | Iterable[str] | None,
-        Condition("Only jobs with this tag, or with all of several.", check_tags, "TAG", many=True, address="tag"),
+        Condition(
+            "Only jobs with this tag. With several, a job must have all.", check_tags, "TAG", many=True, address="tag"
+        ),
     ]
     waits_for: Annotated[
         str | None, Condition(f"Only jobs that wait in such a step or at this gate: {', '.join(_AWAITED)}.", _awaited)
@@ -152,7 +163,13 @@ class JobFilter(TypedDict, total=False):
         ),
     ]
     error_contains: Annotated[
-        str | None, Condition("Only jobs with this text in their last error.", _text, slow=True, address="error_text")
+        str | None,
+        Condition(
+            "Only jobs with this text in their last error.",
+            lambda name, value: searching([_text(name, value)]),
+            slow=True,
+            address="error_text",
+        ),
     ]
 
 
@@ -181,6 +198,10 @@ class Selection:
     def slow(self) -> bool:
         """Whether testing a job takes long."""
         return any(CONDITIONS[name].slow for name in self.conditions)
+
+    def unreadable(self) -> "Selection":
+        """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""
+        return replace(self, conditions={**self.conditions, "payload_contains": {"encrypted": True}})
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as the SQL takes it. *at* is when an operator was asked, in seconds since 1970."""

@@ -9,9 +9,9 @@ _LONGEST: Final = 1_000
 _BIGGEST: Final = 2**63 - 1
 
 
-def text(params: Mapping[str, str], name: str) -> str | None:
-    """A text, or None if it is empty."""
-    value = params.get(name, "").strip()
+def text(params: Mapping[str, str], name: str, *, exact: bool = False) -> str | None:
+    """A text, or None if it is empty. Only an *exact* one keeps the spaces around it."""
+    value = params.get(name, "") if exact else params.get(name, "").strip()
     if "\0" in value:
         raise RequestRefused(400, f"{name} contains a NUL character, which no job can contain")
     if len(value) > _LONGEST:

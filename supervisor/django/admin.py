@@ -125,9 +125,8 @@ class JobListFilter(admin.ListFilter):
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
         super().__init__(request, params, model, model_admin)
         given = {name: params.pop(name, [""]) for name in CONDITIONS}
-        self.texts = {
-            name: (",".join(each) if CONDITIONS[name].many else each[-1]).strip() for name, each in given.items()
-        }
+        texts = {name: ",".join(each) if CONDITIONS[name].many else each[-1] for name, each in given.items()}
+        self.texts = {name: text if CONDITIONS[name].exact else text.strip() for name, text in texts.items()}
         self.search = request.GET.get("q", "")
 
     def has_output(self) -> bool:
@@ -224,7 +223,8 @@ class JobAdmin(QueueAdminBase):
         term = term.strip()
         if not term:
             return queryset, False
-        wanted = Q(kind__icontains=term) | Q(unique_key=term)
+        held = render("select job_id from {schema}.unique_hold where unique_key = %s", queue_schema(None))
+        wanted = Q(kind__icontains=term) | Q(unique_key=term) | Q(pk__in=RawSQL(held, [term]))  # noqa: S611 - a constant
         if term.isascii() and term.isdecimal() and len(term) < 20 and int(term) < 2**63:
             wanted |= Q(pk=int(term))
         return queryset.filter(wanted), False
@@ -244,21 +244,23 @@ class JobAdmin(QueueAdminBase):
 
     def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
         """Give a command for *jobs*. If it cannot be undone, first answer with a page that asks."""
+        upto = request.POST.get("_sure", "")
+        if isinstance(jobs, QuerySet):
+            # Leave out jobs that were added after the question, and those beyond the last page of the list.
+            jobs = (jobs.filter(pk__lte=int(upto[:20])) if upto.isdecimal() else jobs)[:MOST_COUNTED]
         if kind.final and "_sure" not in request.POST:
             fields = [(name, value) for name in request.POST for value in request.POST.getlist(name)]
             ids = jobs.values_list("pk", flat=True) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
             question = {"title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?", "effect": kind.effect}
             context = self.admin_site.each_context(request) | question | {"fields": fields, "upto": max(ids, default=0)}
             return TemplateResponse(request, "admin/supervisor/job/question.html", context)
-        upto = request.POST.get("_sure", "")  # jobs that were added after the question are left alone
 
         def do(job: Model) -> bool:
             answer: Any = adapters.of(queue_connection()).run(kind().carry_out(queue_schema(None), [job.pk]))
             return bool(answer.done or answer.asked)
 
         reasons = ", or ".join(filter(None, (kind.unfit, kind.why_left)))
-        asked_for = (job for job in jobs if not upto.isdecimal() or job.pk <= int(upto[:20]))
-        self.command(request, asked_for, do, kind.past, _NOT_DONE.get(kind.name, f"Left alone ({reasons})"))
+        self.command(request, jobs, do, kind.past, _NOT_DONE.get(kind.name, f"Left alone ({reasons})"))
         return None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:

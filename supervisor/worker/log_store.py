@@ -10,6 +10,7 @@ Elsewhere: which lines are kept (model/log_lines.py); the statement (functions/0
 """
 
 import asyncio
+import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
@@ -17,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries.logs import LogNote, store_logs
+from supervisor.db.queries.logs import LogNote, SharedCall, store_logs
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -39,6 +40,7 @@ class _Call:
     def __init__(self, runs: Sequence[Run]) -> None:
         self.runs = runs
         self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
+        self.shared = SharedCall(secrets.randbits(63), tuple(run.job.id for run in runs)) if len(runs) > 1 else None
         self.changed = False
         self.due = 0.0
 
@@ -109,7 +111,7 @@ class LogStore:
                 logged, lines = call.excerpt.text()
                 call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
                 for run in call.runs:
-                    self._add(LogNote(*run.key, run.job.attempt, logged, lines))
+                    self._add(LogNote(*run.key, run.job.attempt, logged, lines, call.shared))
 
     def _add(self, note: LogNote) -> None:
         self._remove((note.id, note.token))

@@ -220,7 +220,8 @@ def expected(db: Database, search: Selection) -> list[int]:
         " and (not %(scheduled)s or run_at > now()) order by id desc",
         {
             "statuses": ["queued"] if scheduled else list(search.statuses), "queue": search.conditions.get("queue"),
-            "says": payload.get("texts", [None])[0], "holds": payload.get("json"), "scheduled": scheduled,
+            "says": None if "json" in payload else payload.get("texts", [None])[0], "holds": payload.get("json"),
+            "scheduled": scheduled,
         },
     )  # fmt: skip
     return [row[0] for row in rows]

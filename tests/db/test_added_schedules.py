@@ -30,6 +30,8 @@ def test_a_schedule_for_each_customer(db: Database) -> None:
     conn = db.connect(autocommit=False)
     assert add_schedule(conn, "report:42", report, {"customer": 42}, cron="@daily", tz="Asia/Tokyo", queue="slow")
     conn.rollback()
+    with pytest.raises(InvalidJob, match="options as keywords of add_schedule"):
+        add_schedule(conn, "report:42", report.at(tags=["a"]), {"customer": 42}, cron="@daily")
     assert schedules(conn) == []
     assert add_schedule(conn, "report:42", report, {"customer": 42}, cron="@daily", tz="Asia/Tokyo", queue="slow")
     assert add_schedule(conn, "other", "k", cron="0 9 * * mon", missed="skip", headers={"h": 1}, timeout=5)

@@ -8,7 +8,8 @@ import psycopg
 import pytest
 from cryptography.fernet import Fernet
 
-from supervisor import delete_jobs, enqueue, result_of
+from supervisor import NewJob, cancel_jobs, delete_jobs, enqueue, enqueue_many, list_jobs, result_of
+from supervisor.control.paging import BATCH
 from supervisor.db.queries.steps import Wait
 from supervisor.db.schema.roles import TABLES
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
@@ -219,6 +220,49 @@ def test_what_cannot_be_done_right_is_refused(db: Database, monkeypatch: pytest.
     for name in ("_keyring", "_is_read"):  # so that they are put back
         monkeypatch.setattr(encryption, name, None)
     encryption.use(Fernet.generate_key().decode())
-    with pytest.raises(InvalidJob, match="jobs would be missed"):
-        delete_jobs(conn, payload_contains=MARK)
-    assert db.statuses() == {"queued": 1}
+    hidden, conn = add(db, queue="secret"), db.connect()
+    for keys in (encryption.keyring(), None):  # the database decides, not the settings of the caller
+        monkeypatch.setattr(encryption, "_keyring", keys)
+        for dry_run in (True, False):
+            with pytest.raises(InvalidJob, match=f"job {hidden}, so jobs would be missed"):
+                delete_jobs(conn, payload_contains=MARK, dry_run=dry_run)
+    assert db.statuses() == {"queued": 2}
+    assert not list_jobs(conn, payload_contains="gAAAAA")
+    assert delete_jobs(conn, payload_contains=MARK, queue="default") == (1, 0)
+
+
+@pytest.mark.parametrize("wanted", [{"status": "queued"}, {"status": "waiting"}, {"waits_for": "parents"}])
+def test_it_reaches_the_jobs_that_its_first_batch_has_cancelled(wanted: Any, db: Database) -> None:
+    conn = db.connect()
+    parent = add(db, after=[enqueue(conn, "other", in_=3600)])
+    enqueue_many(conn, [NewJob("k", {"to": MARK}, after=[parent])] * (BATCH + 5))
+    assert delete_jobs(conn, kind="k", **wanted) == (BATCH + 6, 0)
+    assert marked(db) == set()
+
+
+def test_it_leaves_the_jobs_that_match_only_because_of_it(db: Database) -> None:
+    conn, parent = db.connect(), add(db, max_attempts=1)
+    worker = Holder(db)
+    worker.settle(worker.claim().jobs, "failed", error="ValueError")
+    cancel_jobs(conn, enqueue_many(conn, [NewJob("k", {})] * BATCH))
+    child = add(db, after=[parent], after_failed="hold")
+    assert delete_jobs(conn, status=["dead", "cancelled"]) == (BATCH + 1, 0)
+    assert db.rows("select id, status from supervisor.jobs") == [(child, "cancelled")]
+
+
+@pytest.mark.parametrize("members", [50, BATCH + 5])
+def test_a_cancel_counts_the_members_that_go_with_their_gatherer(members: int, db: Database) -> None:
+    worker, job = Holder(db), add(db)
+    [run] = worker.claim().jobs
+    own = enqueue_many(worker.conn, [NewJob("k", {}, in_=3600)] * members)
+    db.execute("update supervisor.job set headers = %s where id <> %s", [f'{{"supervisor-parent-job": "{job}"}}', job])
+    worker.wait(run, Wait("all", 1, 1, "jobs", None, None), [one.id for one in own])
+    assert cancel_jobs(worker.conn, kind="k", dry_run=True) == cancel_jobs(worker.conn, kind="k") == (members + 1, 0)
+
+
+@pytest.mark.parametrize("options", [{"unique_states": ["queued"]}, {"unique_states": ["done"], "unique_for": 60}])
+def test_a_key_that_is_held_in_other_states_is_shown_and_found(options: Any, db: Database) -> None:
+    conn, job, other = db.connect(), add(db, unique_key="u", **options), add(db, unique_key="v", **options)
+    assert [(one.id, one.unique_key) for one in list_jobs(conn, key="u")] == [(job, "u")]
+    assert delete_jobs(conn, key="u") == (1, 0)
+    assert [one.id for one in list_jobs(conn)] == [other]

@@ -5,12 +5,14 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
+from supervisor import delete_jobs
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.logs import job_logs
 from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt, read_lines
 from supervisor.worker import log_store
 from supervisor.worker.run import Run
 from tests.support.database import Database
+from tests.support.jobs import enqueue
 from tests.support.logs import store_log
 
 
@@ -54,3 +56,19 @@ async def test_logs_that_find_no_room_are_dropped_and_counted(db: Database, monk
         await store.close(30)
     assert db.rows("select min(job_id), count(*) from supervisor.run_log") == [(91, 10)]
     assert [(line["event"], line["runs"]) for line in told] == [("job_logs.dropped", 90)]
+
+
+@pytest.mark.parametrize("stored_first", [True, False])
+async def test_the_lines_of_a_batch_are_erased_with_any_of_its_jobs(stored_first: bool, db: Database) -> None:
+    link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
+    store = log_store.LogStore(link, db.schema, worker="shop/0", keep_s=60)
+    ids = enqueue(db, "k", count=6)
+    for call in (ids[:3], ids[3:5], ids[5:]):
+        runs = [Run(SimpleNamespace(id=job_id, token=1, attempt=1), 0) for job_id in call]
+        runs[0].together = runs
+        store.keep(runs[0], {"event": "the same line"})
+    if stored_first:
+        await store.close(30)
+    assert delete_jobs(db.connect(), ids[1]) == (1, 0)
+    await store.close(30)
+    assert db.rows("select job_id from supervisor.run_log order by 1") == [(one,) for one in ids[3:]]

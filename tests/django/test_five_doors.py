@@ -5,6 +5,7 @@ import re
 from typing import Any
 
 import pytest
+from cryptography.fernet import Fernet
 from django.contrib.auth.models import User
 from django.test import Client
 from typer.main import get_command
@@ -14,6 +15,7 @@ from supervisor.cli.app import app, run
 from supervisor.cli.mcp_tools import CHANGES, READS, tools
 from supervisor.cli.selection import option_of
 from supervisor.control.jobs import COMMANDS
+from supervisor.control.paging import BATCH
 from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS
 from supervisor.runtime import exit_codes
@@ -47,6 +49,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         ("tags", "a,b", *enqueue(db, "k", tags=["a", "b", "c"])),
         ("kind", "rare", *enqueue(db, "rare")),
         ("key", "u", *enqueue(db, "k", unique_key="u")),
+        ("key", " u", *enqueue(db, "k", unique_key=" u", unique_states=["queued"])),
         ("payload_contains", '{"user": 7}', *enqueue(db, "k", {"user": 7})),
         ("payload_contains", 'A "b', *enqueue(db, "k", {"name": 'a "B"'})),
     ]
@@ -92,6 +95,8 @@ def test_all_five_have_the_same_filters_and_commands(
             }
             assert found == {door: [job] for door in found}, (name, text)
 
+        for name, number in (("parent", every[3][2]), ("older_than", 10_800), ("older_than", 10_800.5)):
+            assert len(printed(of_mcp["jobs list"].words({name: number}))) == 1
         assert dashboard.json("/jobs/all?order=delete&tag=none&tag=a")["matching"] == 0, "each of them counts"
         assert not admin.get("/admin/supervisor/job/?tags=none&tags=a").context["cl"].result_list
 
@@ -162,3 +167,63 @@ def test_each_of_them_deletes_only_after_a_question(
             in dashboard.get(dashboard.order(question["next"]).headers["location"]).text
         )
     assert left() == later
+
+
+def test_the_shell_deletes_only_what_cannot_be_misread(db: Database, cli: Cli) -> None:  # noqa: F811
+    enqueue(db, "k", tags=["a"], count=3)
+    Holder(db).claim(1)
+    assert cli("jobs", "delete", "--tag", "a", "--dry-run").out == (
+        "would delete 2 jobs (ids 2, 3), and leave 1 running jobs alone\n"
+    )
+    cli("jobs", "delete", "--kind", "x", "--kind", "k", "--yes").refused(exit_codes.USAGE, "--kind", "2 times")
+    cli("jobs", "delete", "--tag", "a,b", "--yes").refused(exit_codes.USAGE, "--tag", "comma")
+    assert "all 2 tags" in cli("jobs", "delete", "--tag", "a", "--tag", "b", "--yes").err
+    warned = cli("jobs", "cancel", "--kind", "x", "--kind", "k", "--dry-run")
+    assert (warned.code, "3 jobs" in warned.out, "only the last one counts" in warned.err) == (0, True, True)
+
+    cli("enqueue", "k", '{"to": "ann"}', SUPERVISOR_PAYLOAD_KEYS=Fernet.generate_key().decode())
+    for how in ("--dry-run", "--yes"):
+        cli("jobs", "delete", "--payload-contains", "ann", how).refused(exit_codes.USAGE, "encrypted")
+    with Dashboard(db) as dashboard:
+        for query, cause in (("q=ann", "encrypted"), ("kind=x&kind=k", "takes one value")):
+            refused = dashboard.get(f"/jobs/all?order=delete&{query}")
+            assert (refused.status_code, cause in refused.text) == (400, True)
+    assert db.statuses() == {"queued": 3, "running": 1}
+
+
+def test_the_dashboard_gives_each_command_by_filter(db: Database) -> None:
+    [parent], [other] = enqueue(db, "k", delay=3600), enqueue(db, "other")
+    supervisor.enqueue_many(db.connect(), [supervisor.NewJob("k", {}, after=[parent])] * (BATCH + 5))
+    enqueue(db, "few", count=2)
+    with Dashboard(db) as dashboard:
+        for query, said in (
+            ("reschedule&kind=few&in=1&unit=h", "2 jobs given another time"),
+            ("cancel&kind=few&status=scheduled", "2 jobs cancelled"),
+            ("retry&kind=few&status=cancelled", "2 jobs put back"),
+            ("delete&kind=few", "2 jobs deleted"),
+            ("delete&kind=k&status=queued", f"{BATCH + 6:,} jobs deleted"),
+        ):
+            done = dashboard.order(dashboard.json(f"/jobs/all?order={query}")["next"])
+            assert said in dashboard.get(done.headers["location"]).text
+    assert db.rows("select id from supervisor.jobs") == [(other,)]
+
+
+@pytest.mark.parametrize("query", ["q=mail", "kind__exact=mail", "kind=mail", "q=ai&queue__exact=default"])
+def test_actions_of_the_admin_reach_the_jobs_that_it_lists(
+    query: str,
+    browser: Any,  # noqa: F811
+    db: Database,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
+    monkeypatch.setattr("supervisor.django.admin.JobAdmin.list_per_page", 2)
+    beyond, *shown = enqueue(db, "mail", count=4)
+    [other], admin, page = enqueue(db, "other"), browser("view_job", "change_job", "delete_job"), f"job/?{query}"
+    pages = [admin.get(f"/admin/supervisor/{page}&p={number}").context["cl"] for number in (1, 2)]
+    assert [job.pk for one in pages for job in one.result_list] == shown[::-1]
+    every = {"index": 0, "select_across": 1, "_selected_action": shown[:1]}
+    for action, said in (("reschedule", "Rescheduled: 3"), ("cancel", "Cancelled: 3"), ("retry", "Retried: 3")):
+        assert said in told(admin, page, action=action, **every)
+    asked = admin.post(f"/admin/supervisor/{page}", {"action": "delete", **every})
+    assert "Deleted: 3" in told(admin, page, **dict(asked.context["fields"]), _sure=asked.context["upto"])
+    assert db.rows("select id, status from supervisor.jobs order by id") == [(beyond, "queued"), (other, "queued")]

@@ -88,7 +88,8 @@ def test_values_of_any_depth_are_shown() -> None:
 )  # fmt: skip
 def test_json_is_contained_and_anything_else_is_text(text: str, holds: bool) -> None:
     searched = select({"payload_contains": text}).conditions["payload_contains"]
-    assert searched == {"json": text} if holds else list(searched) == ["texts"] and text.lower() in searched["texts"]
+    assert (next(iter(searched)), searched.get("json")) == (("json", text) if holds else ("texts", None))
+    assert holds or text.lower() in searched["texts"]
 
 
 @pytest.mark.parametrize(

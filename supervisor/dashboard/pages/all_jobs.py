@@ -4,12 +4,14 @@
     POST  works for about a second, and answers with the address at which to go on, until all jobs are read
 
 The address holds all that is known about a command. So any dashboard behind a load balancer can go on with it, and it
-stops when the operator leaves the page.
+stops when the operator leaves the page. But if the command can change which jobs match, one request lists them all and
+then changes them all: an address cannot hold that list.
 
 Always true: the statement of the list decides which jobs match. A command reaches no job that was added or has died
 after the operator was asked, so a request whose answer was lost may be sent again. Each batch is committed by itself.
 """
 
+import math
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,16 +19,19 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from starlette.datastructures import QueryParams
+
 from supervisor.control import paging
+from supervisor.control.commands import JobCommand
 from supervisor.control.paging import Place
-from supervisor.control.selection import Selection
+from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS, Done
 from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.pages.jobs import FILTERS, Asked
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.errors import SupervisorError
+from supervisor.errors import InvalidJob, SupervisorError
 
 WORK_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
@@ -37,6 +42,7 @@ _LATEST_S: Final = 2**37
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that says how many jobs the command would reach."""
     command, wanted = _command(params)
+    await _check(answers, actions.job_command(command, _options(params)), wanted)
     place = await answers.read(partial(paging.begin, timed=True))
     async with answers.searching() as patience_s:
         found = await answers.read(partial(paging.count, wanted=wanted, start=place, patience_s=patience_s))
@@ -52,9 +58,15 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     round_, after = parameters.number(params, "round", "0 or 1", 1), parameters.number(params, "after")
     place: Place | None = Place(upto, at, round_ or 0, after or 0)
     done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
-    until = time.monotonic() + WORK_S
+    given, until = actions.job_command(command, _options(params)), time.monotonic() + WORK_S
+    if not after:
+        await _check(answers, given, wanted)
     try:
-        async for ids, following in answers.batches(wanted, place, paging.BATCH):
+        reached = wanted
+        if given.disturbs(wanted):
+            matching = [one async for ids, _ in answers.batches(wanted, place) for one in ids]
+            reached, until = given.listed(wanted, matching), math.inf
+        async for ids, following in answers.batches(reached, place, paging.BATCH):
             if ids:
                 done += await actions.carry_out(answers, command, ids, _options(params))
             place = following
@@ -66,6 +78,13 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     return _page(params, wanted, done, place, {})
 
 
+async def _check(answers: SharedAnswers, command: JobCommand, wanted: Selection) -> None:
+    try:
+        await answers.read(partial(command.check, wanted=wanted))
+    except InvalidJob as error:
+        raise RequestRefused(400, f"{error.field.replace('_', ' ')} {error.reason}") from None
+
+
 def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     # A filter with a wrong name must not be ignored: the command would reach more jobs.
     if unknown := sorted(params.keys() - _KNOWN):
@@ -73,6 +92,10 @@ def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     command = parameters.choice(params, "order", JOB_COMMANDS)
     if command is None:
         raise RequestRefused(400, f"order must be one of {', '.join(JOB_COMMANDS)}")
+    if command == "delete" and isinstance(params, QueryParams):
+        for address, name in FILTERS.items():
+            if not CONDITIONS[name].many and len(set(params.getlist(address))) > 1:
+                raise RequestRefused(400, f"{address} takes one value: give the command once for each")
     return command, Asked.read(params).selection(actions.job_command(command, _options(params)).select)
 
 

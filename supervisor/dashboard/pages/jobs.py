@@ -42,7 +42,9 @@ class Asked:
         if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
             many = (address for address, name in FILTERS.items() if CONDITIONS[name].many)
             params = {**params, **{address: ",".join(filter(None, params.getlist(address))) for address in many}}
-        filters = {address: parameters.text(params, address) for address in FILTERS}
+        filters = {
+            address: parameters.text(params, address, exact=CONDITIONS[name].exact) for address, name in FILTERS.items()
+        }
         filters["status"] = (filters["status"] or "").lower()
         asked = cls(filters, parameters.number(params, "before"), parameters.number(params, "after"))
         asked.selection()

@@ -18,6 +18,13 @@ MOST_RUNS: Final = 20
 """The most runs of one job whose logs are kept."""
 
 
+class SharedCall(NamedTuple):
+    """One call of a batch handler: a number that no other call has, and the ids of its jobs."""
+
+    id: int
+    jobs: tuple[int, ...]
+
+
 class LogNote(NamedTuple):
     """What a worker has to store about one run. `lines` is the text of an excerpt."""
 
@@ -26,6 +33,7 @@ class LogNote(NamedTuple):
     attempt: int
     logged: int
     lines: str
+    call: SharedCall | None = None
 
 
 class RunLog(NamedTuple):
@@ -49,6 +57,7 @@ async def store_logs(
     conn: AsyncConnection[Any], schema: str, notes: Sequence[LogNote], *, worker: str, for_s: float
 ) -> None:
     """Store *notes* for *for_s* seconds, encrypted if this process has keys. It may be sent again."""
+    calls = {note.call.id: note.call.jobs for note in notes if note.call is not None}
     await rows(
         conn,
         schema,
@@ -61,6 +70,9 @@ async def store_logs(
         attempts=numbers(note.attempt for note in notes),
         logged=numbers(note.logged for note in notes),
         lines=texts(seal(note.lines) for note in notes),
+        calls=[note.call and note.call.id for note in notes],
+        members=numbers(job for jobs in calls.values() for job in jobs),
+        member_calls=numbers(call for call, jobs in calls.items() for _ in jobs),
     )
 
 

@@ -1,7 +1,8 @@
 -- store_logs: store what runs have logged so far. See functions/056_logs.sql.
 select {schema}.store_logs(
     %(worker)s, %(for_s)s, %(most)s,
-    %(ids)s::bigint[], %(claims)s::bigint[], %(attempts)s::integer[], %(logged)s::bigint[], %(lines)b::text[])
+    %(ids)s::bigint[], %(claims)s::bigint[], %(attempts)s::integer[], %(logged)s::bigint[], %(lines)b::text[],
+    %(calls)s::bigint[], %(members)s::bigint[], %(member_calls)s::bigint[])
 
 
 -- job_logs: the logs of the latest runs of one job, the latest first.

@@ -8,7 +8,9 @@
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_crashes, suspect, claims,
-       locked_by, locked_until, unique_key, extract(epoch from timeout)::float8 as timeout_s,
+       locked_by, locked_until,
+       coalesce(unique_key, (select h.unique_key from {schema}.unique_hold h where h.job_id = id)) as unique_key,
+       extract(epoch from timeout)::float8 as timeout_s,
        created_at, run_at, started_at, finished_at, cancel_at, reason, last_error, errors,
        case when %(most)s::integer is null or pg_column_size(payload) <= %(most)s::integer then payload end as payload,
        case when %(most)s::integer is null or pg_column_size(headers) <= %(most)s::integer then headers end as headers,

@@ -322,6 +322,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "release_waiting": (),
     "forget_notes": (),
     "cancels_of": _WORKER,
+    "has_text": (),
     "find_jobs": ("worker", "operator", "reader"),
     "matching": ("operator", "reader"),
     "key_usage": ("operator", "reader"),

@@ -2,25 +2,36 @@
 --
 -- It checks no lease: what a run logged after it had lost its job is worth reading, and each run has a row of its own.
 -- It may be sent again, and may arrive late: a log is never replaced by an earlier state of it. Logs of deleted jobs
--- are dropped.
+-- are dropped, with their copies under the other jobs of a batch.
 --
 -- Params   p_worker: its name. p_for_s: how many seconds the logs are kept. p_most: how many runs of one job are kept.
---          The arrays have one length, and name each run once.
+--          The arrays have one length, and name each run once. p_calls: the call of a batch handler; null: it ran alone.
+--          p_members, p_member_calls: all jobs of these calls, and the call of each.
 -- Locks    rows of run_log, those of other workers with SKIP LOCKED. It waits for transactions that delete jobs.
 -- Index    run_log_pkey.
 create or replace function {schema}.store_logs(
     p_worker text, p_for_s float8, p_most integer,
-    p_ids bigint[], p_claims bigint[], p_attempts integer[], p_logged bigint[], p_lines text[]
+    p_ids bigint[], p_claims bigint[], p_attempts integer[], p_logged bigint[], p_lines text[],
+    p_calls bigint[] default null, p_members bigint[] default null, p_member_calls bigint[] default null
 ) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_id bigint;
+    v_id     bigint;
+    v_erased bigint[] := '{}';
 begin
     perform pg_advisory_xact_lock_shared(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
-    insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, worker, expires_at)
+    if cardinality(p_members) > 0 then
+        v_erased := array(select distinct m.call_id from unnest(p_members, p_member_calls) as m (id, call_id)
+                           where exists (select from {schema}.deleted_job x where x.id = m.id offset 0));
+        if v_erased <> '{}' then  -- other jobs of the call may have been stored before the deleted one
+            delete from {schema}.run_log l where l.job_id = any (p_members) and l.call_id = any (v_erased);
+        end if;
+    end if;
+    insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, call_id, worker, expires_at)
     select r.*, p_worker, clock_timestamp() + make_interval(secs => p_for_s)
-      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines) as r (id)
+      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines, p_calls) as r (id, claims, attempt, logged, lines, call_id)
      where not exists (select from {schema}.deleted_job x where x.id = r.id offset 0)
+       and (r.call_id is null or r.call_id <> all (v_erased))
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
      where l.logged <= excluded.logged;

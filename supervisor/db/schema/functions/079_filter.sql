@@ -1,3 +1,33 @@
+-- has_text: whether a text contains one of the wanted texts, in any case and under any locale. Internal.
+--
+-- Params   p_wanted: texts, which are folded, and folds, the pairs of a letter (UTF-8, in hex) and its replacement.
+--          control/text_search.py makes them.
+create or replace function {schema}.has_text(p_text text, p_wanted jsonb) returns boolean
+language plpgsql stable as $fn$
+declare
+    v_text text collate "C" := lower(p_text collate "C");
+begin
+    if v_text is null then
+        return false;
+    elsif v_text ~ '[^ -~[:cntrl:]]' then
+        for i in 0 .. jsonb_array_length(p_wanted -> 'folds') - 1 loop
+            begin
+                v_text := replace(v_text, convert_from(decode(p_wanted -> 'folds' -> i ->> 0, 'hex'), 'UTF8'),
+                                  p_wanted -> 'folds' -> i ->> 1);
+            exception when untranslatable_character then
+                continue;  -- the encoding of the database lacks this letter, so no text has it
+            end;
+        end loop;
+    end if;
+    for i in 0 .. jsonb_array_length(p_wanted -> 'texts') - 1 loop
+        if strpos(v_text, p_wanted -> 'texts' ->> i) > 0 then
+            return true;
+        end if;
+    end loop;
+    return false;
+end
+$fn$;
+
 -- find_jobs: read the next jobs in the order of ids, and return those that match a filter. Every list and every command
 -- finds its jobs here.
 --
@@ -36,7 +66,8 @@ declare
              or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(($1 ->> 'at')::bigint + 1))
         and (not $1 ? 'queue' or x.queue = $1 ->> 'queue')
         and (not $1 ? 'kind' or x.kind = $1 ->> 'kind')
-        and (not $1 ? 'key' or x.unique_key = $1 ->> 'key' or x.gated and exists (
+        and (not $1 ? 'key' or x.unique_key = $1 ->> 'key'
+             or x.id = (select h.job_id from {schema}.unique_hold h where h.unique_key = $1 ->> 'key') or x.gated and exists (
                  select from {schema}.gated g
                   where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
         and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
@@ -51,10 +82,11 @@ declare
         and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
         and (not $1 ? 'within'
              or coalesce(x.finished_at, x.created_at) >= $6 - make_interval(secs => ($1 ->> 'within')::float8))
-        and (not $1 ? 'error_contains' or strpos(lower(x.last_error), lower($1 ->> 'error_contains')) > 0)
-        and (not $1 ? 'payload_contains' or x.payload @> ($1 #>> '{payload_contains, json}')::jsonb
-             or strpos(lower(x.payload::text), $1 #>> '{payload_contains, texts, 0}') > 0
-             or strpos(lower(x.payload::text), $1 #>> '{payload_contains, texts, 1}') > 0)
+        and (not $1 ? 'error_contains' or {schema}.has_text(x.last_error, $1 -> 'error_contains'))
+        and (not $1 ? 'payload_contains' or case
+             when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then $1 -> 'payload_contains' ? 'encrypted'
+             else x.payload @> ($1 #>> '{payload_contains, json}')::jsonb
+                  or $1 -> 'payload_contains' ? 'texts' and {schema}.has_text(x.payload::text, $1 -> 'payload_contains') end)
     $fits$;
     v_order constant text := case when p_after is null then ' order by id desc ' else ' order by id ' end;
     v_next  text := ' id > coalesce($2, -1) and id <= coalesce($3, 9223372036854775807) ' || v_order || ' limit $4 ';

@@ -125,6 +125,8 @@ begin
      where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all table done) e);
     perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
     delete from {schema}.result r where r.job_id = any (v_ids);
+    delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
+     where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids) and x.call_id is not null));
     delete from {schema}.run_log l where l.job_id = any (v_ids);
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     delete from {schema}.need_job w where w.job_id = any (v_ids);

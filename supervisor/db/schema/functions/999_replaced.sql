@@ -1,4 +1,4 @@
--- Functions that have gained parameters since the published release: documented ones, and the check of a job's options.
+-- Functions that have gained parameters since the published release: documented ones, and those that it calls itself.
 --
 -- With two forms, a call that leaves parameters out would be ambiguous. So the shorter form is dropped. The new form
 -- gets its rights: no role loses the function, and no role gains it.
@@ -11,7 +11,7 @@ begin
                from pg_catalog.pg_proc shorter
                join pg_catalog.pg_proc longer using (pronamespace, proname)
               where pronamespace = {schema_literal}::regnamespace
-                and proname in ('enqueue', 'options_problem', 'set_queue')
+                and proname in ('enqueue', 'options_problem', 'set_queue', 'store_logs')
                 and shorter.pronargs < longer.pronargs
     loop
         if f.proacl is not null then

@@ -1,0 +1,33 @@
+"""Prepares the search for a text in any case, so that it finds the same under every locale of the database.
+
+The database lowers only the letters of ASCII by itself. It gets a list of the other letters that it must replace.
+
+Always true: both sides are folded letter by letter with one table, so the exact text always matches.
+
+Elsewhere: the search (has_text in db/schema/functions/079_filter.sql).
+"""
+
+from collections.abc import Iterable
+from functools import cache
+from typing import Final
+
+_LAST_WITH_CASE: Final = 0x1FFFF
+_DOTTED_I: Final = "i\N{COMBINING DOT ABOVE}"
+# Which i is the small form of I depends on the language, so all count as one letter.
+_TURKISH: Final = {0x130: "i", 0x131: "i"}
+
+
+@cache
+def _folds() -> dict[int, str]:
+    """What each character is replaced with, if it has another case."""
+    return {code: low for code in range(_LAST_WITH_CASE) if (low := chr(code).casefold()) != chr(code)} | _TURKISH
+
+
+def searching(texts: Iterable[str]) -> dict[str, object]:
+    """The search for any of *texts*, as the SQL takes it."""
+    folds = _folds()
+    folded = {form.translate(folds) for text in texts for form in (text, text.lower())}
+    folded |= {text.replace(_DOTTED_I, "i") for text in folded}
+    letters = set("".join(folded))
+    pairs = [[chr(code).encode().hex(), low] for code, low in folds.items() if code > 127 and letters.issuperset(low)]
+    return {"texts": sorted(folded), "folds": pairs}
