@@ -9,7 +9,7 @@ Async and sync handlers have a pool each. A pool is opened when the first handle
 Always true: a borrowed connection is at READ COMMITTED, and its server accepts writes. A connection returns to its pool
 even if the job is cancelled. After an outage the pools work again as soon as the database does: they try twice a second
 to open connections, for any length of time. A pool's background tasks outlive the job that opened the pool, and have
-none of the job's context variables. Settings and the role that a handler has set are reset before the next loan.
+none of the job's context variables. Settings, the role and the form of rows are reset before the next loan.
 
 Elsewhere: opening and setting up a connection (link.py); what a handler does with one (worker/run.py).
 """
@@ -26,6 +26,7 @@ from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel
+from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolTimeout
 from psycopg_pool import pool as threaded
 from psycopg_pool import pool_async as looped
@@ -240,6 +241,7 @@ def _configure_sync(conn: Connection) -> None:
 
 async def _check_async(conn: AsyncConnection) -> None:
     """Check a pooled connection before it is lent. If it fails, close it, so that the pool replaces it."""
+    conn.row_factory, conn.cursor_factory = tuple_row, psycopg.AsyncCursor
     try:
         await conn.set_autocommit(True)
         await renew(conn)
@@ -250,6 +252,7 @@ async def _check_async(conn: AsyncConnection) -> None:
 
 
 def _check_sync(conn: Connection) -> None:
+    conn.row_factory, conn.cursor_factory = tuple_row, psycopg.Cursor
     try:
         conn.autocommit = True
         renew_sync(conn)
