@@ -17,6 +17,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from supervisor.adapters.operation import Block, Statement, drive, drive_async
+from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Instruction, Operation, Rows
@@ -125,7 +126,11 @@ class SyncAdapter(Adapter):
 
     def _take(self, instruction: Instruction) -> Any:
         if isinstance(instruction, Statement):
-            return self.fetch(instruction)
+            try:
+                return self.fetch(instruction)
+            except UnicodeEncodeError as error:
+                _refuse_character(error)
+                raise
         if not isinstance(instruction, Block):
             return self._take_driver(instruction)
         with self._guard():
@@ -186,11 +191,25 @@ class AsyncAdapter(Adapter):
 
     async def _take(self, instruction: Instruction) -> Any:
         if isinstance(instruction, Statement):
-            return await self.fetch(instruction)
+            try:
+                return await self.fetch(instruction)
+            except UnicodeEncodeError as error:
+                _refuse_character(error)
+                raise
         if not isinstance(instruction, Block):
             return await self._take_driver(instruction)
         async with self.block():
             return await self.run(instruction.operation)
+
+
+def _refuse_character(error: UnicodeEncodeError) -> None:
+    """Raise InvalidJob if the connection's encoding is the cause of *error*. The driver has not sent the statement."""
+    if error.encoding != "utf-8":
+        raise InvalidJob(
+            "conn",
+            f"has a client encoding that lacks the character U+{ord(error.object[error.start]):04X}: "
+            "connect with client_encoding=UTF8",
+        ) from None
 
 
 def _too(error: Exception) -> str:

@@ -126,7 +126,7 @@ class PsycopgAdapter(SyncAdapter):
 
     @property
     def copies(self) -> bool:
-        return self._conn.pgconn.pipeline_status == _NO_PIPELINE
+        return _copies(self._conn)
 
     def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
@@ -197,7 +197,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
 
     @property
     def copies(self) -> bool:
-        return self._conn.pgconn.pipeline_status == _NO_PIPELINE
+        return _copies(self._conn)
 
     async def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
@@ -244,6 +244,11 @@ class PsycopgAsyncAdapter(AsyncAdapter):
 def _has_no_rows(cursor: Cursor[Any] | AsyncCursor[Any]) -> bool:
     """Whether the cursor's statement succeeded and returns no rows."""
     return cursor.pgresult is not None and cursor.pgresult.status == pq.ExecStatus.COMMAND_OK
+
+
+def _copies(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
+    """In another encoding than UTF-8, one character could break off the COPY, and so the caller's transaction."""
+    return conn.pgconn.pipeline_status == _NO_PIPELINE and conn.info.encoding == "utf-8"
 
 
 def _deaf(conn: Connection[Any] | AsyncConnection[Any]) -> str | None:

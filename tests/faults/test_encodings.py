@@ -1,14 +1,18 @@
-"""A database with the encoding SQL_ASCII, which is the default of a cluster with the locale C."""
+"""Other encodings than UTF-8: a database in SQL_ASCII, which the locale C gives, and connections in LATIN1."""
 
+import asyncio
 import os
 from collections.abc import Iterator
+from contextlib import closing
 
 import psycopg
 import pytest
 
-from supervisor import enqueue
+from supervisor import NewJob, enqueue, enqueue_many
 from supervisor.db.schema.migrate import migrate
+from supervisor.errors import InvalidJob
 from tests.support.database import EFFECTS, Database
+from tests.support.packages import psycopg2
 from tests.support.servers import Server
 from tests.support.service import Service
 
@@ -53,3 +57,29 @@ def test_a_job_with_a_byte_that_is_not_utf8_is_dead_alone(ascii_db: Database) ->
         [(found, reason, text)] = conn.execute("select id, reason, last_error from supervisor.dead_letter").fetchall()
     assert (found, reason) == (dead, "payload")
     assert "text that is not UTF-8" in text
+
+
+@pytest.mark.parametrize("count", [1, 3000])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_a_character_that_the_connection_cannot_send_is_refused(db: Database, driver: str, count: int) -> None:
+    connect = psycopg.connect if driver == "psycopg" else psycopg2().connect
+    with closing(connect(db.conninfo, client_encoding="LATIN1")) as conn:
+        kept = enqueue(conn, "t.effect", {"note": "grüße"})
+        with pytest.raises(InvalidJob, match="client_encoding=UTF8"):
+            enqueue(conn, "t.effect", {"note": "🙂"})
+        with pytest.raises(InvalidJob, match=r"U\+20AC"):
+            enqueue_many(conn, [NewJob("t.effect", {"note": note}) for note in "a" * count + "€"])
+        conn.commit()
+    assert db.rows("select id, payload ->> 'note' from supervisor.jobs") == [(kept.id, "grüße")]
+
+
+@pytest.mark.parametrize("count", [1, 3000])
+def test_an_async_connection_refuses_such_a_character_too(db: Database, count: int) -> None:
+    async def add() -> None:
+        async with await psycopg.AsyncConnection.connect(db.conninfo, client_encoding="LATIN1") as conn:
+            await enqueue(conn, "t.effect", {"note": "grüße"})
+            with pytest.raises(InvalidJob, match="client_encoding=UTF8"):
+                await enqueue_many(conn, [NewJob("t.effect", {"note": note}) for note in "a" * count + "€"])
+
+    asyncio.run(add())
+    assert db.rows("select payload ->> 'note' from supervisor.jobs") == [("grüße",)]
