@@ -4,18 +4,22 @@ Always true: making the page sends no query and asks no other process. A file th
 skipped. So are files named after a pid: they come from programs that a handler started, which inherit the environment.
 """
 
+import contextlib
 import glob
 import json
 import os
+import time
 from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.metrics_core import Metric
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.mmap_dict import MmapedDict
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
+
+from supervisor.runtime.platform import has_proc, this_process
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _SUMMED: Final = ("counter", "histogram", "summary")
@@ -87,6 +91,18 @@ def _readable(name: str) -> bool:
     return True
 
 
+class _ProcessWithoutProc(Collector):
+    """The series of `ProcessCollector` that a process can know without /proc."""
+
+    def collect(self) -> Iterator[Metric]:
+        yield CounterMetricFamily("process_cpu_seconds", "Processor time, of user and system.", time.process_time())
+        yield GaugeMetricFamily("process_open_fds", "Open descriptors.", len(this_process.descriptors()))
+        yield GaugeMetricFamily("process_max_fds", "The limit of open descriptors.", os.sysconf("SC_OPEN_MAX"))
+        with contextlib.suppress(OSError):  # no descriptor is left, as the two series above show
+            most = this_process.resident_bytes()
+            yield GaugeMetricFamily("process_resident_memory_bytes", "The most resident memory so far.", most)
+
+
 def render(
     directory: str | os.PathLike[str], facts: Iterable[Collector] = (), *, only: Container[str] | None = None
 ) -> bytes:
@@ -99,7 +115,7 @@ def render(
     registry.register(_Files(directory, only))
     for fact in facts:
         registry.register(fact)
-    ProcessCollector(registry=registry)
+    registry.register(ProcessCollector(registry=None) if has_proc() else _ProcessWithoutProc())
     return generate_latest(registry)
 
 

@@ -15,7 +15,8 @@ or die. So this module keeps the error, and the first worker reports it.
 Always true: the import of this module succeeds whatever the handlers do, and starts no thread that remains. No worker
 runs a job with a client that was opened before its fork.
 
-Elsewhere: what cannot be shared (fork_hazards.py); replacing the fork server (parent/workers/fork_server.py).
+Elsewhere: what cannot be shared (fork_hazards.py); replacing the fork server (parent/workers/fork_server.py); files
+that have changed since the start (changed_code.py).
 """
 
 import contextlib
@@ -39,6 +40,7 @@ from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
+from supervisor.worker import changed_code
 from supervisor.worker.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
 from supervisor.worker.leftovers import directory, exit_functions, programs, seeds
 from supervisor.worker.preload_names import (
@@ -146,7 +148,8 @@ def handlers_imported(board: Scoreboard) -> bool:
 
     signal.signal(signal.SIGTERM, leave)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
-    _import_here()
+    with changed_code.watching(_metrics_dir) if _in_spare and _metrics_dir else contextlib.nullcontext():
+        _import_here()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until the event loop sets its own signal handler
     _freeze()
     return True

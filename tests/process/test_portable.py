@@ -9,6 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+import psycopg
+from prometheus_client.parser import text_string_to_metric_families
+
+from supervisor import cancel_jobs
 from supervisor.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
@@ -42,7 +46,7 @@ for name, ask in works.items():
 """
 
 HANDLERS: Final = """
-import json, os, resource, signal, subprocess
+import concurrent.futures, json, multiprocessing, os, resource, signal, subprocess
 from supervisor import handler
 
 IMPORTED_BY = os.getpid()
@@ -61,6 +65,17 @@ def look(path: str) -> None:
 @handler("program")
 def program(path: str) -> None:
     subprocess.run(["/bin/sh", "-c", f"sleep 300 & echo $! > {path}; wait"])
+
+@handler("nested")
+def nested(how: str, path: str) -> None:
+    command = ["/bin/sh", "-c", f"echo $$ > {path}; exec sleep 300"]
+    if how == "pool":
+        with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            pool.submit(subprocess.call, command).result()
+    else:
+        process = multiprocessing.get_context(how).Process(target=subprocess.call, args=(command,))
+        process.start()
+        process.join()
 """
 
 
@@ -130,3 +145,63 @@ def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
     assert said.returncode == 1
     assert "outside calls cannot be refused here" in said.stderr
     assert "--canary" in said.stderr
+
+
+def test_the_programs_of_a_process_of_multiprocessing_end_with_it(db: Database, service: Start, tmp_path: Path) -> None:
+    (tmp_path / "looking.py").write_text(HANDLERS)
+    one = service(handlers="looking", processes=1, under=launcher(), env={"PYTHONPATH": str(tmp_path)})
+
+    def started(how: str) -> tuple[int, int]:
+        path = tmp_path / how
+        [job_id] = enqueue(db, "nested", {"how": how, "path": str(path)}, max_crashes=1)
+        return job_id, int(wait_until(lambda: path.exists() and path.read_text(), 60, f"the program of {how} runs"))
+
+    def lives(pid: int) -> bool:
+        return bool((found := proc.look(pid)) and found.alive)
+
+    (cancelled, of_run), (_, of_pool), (_, of_server) = map(started, ("spawn", "pool", "forkserver"))
+    try:
+        with psycopg.connect(db.conninfo, autocommit=True) as conn:
+            cancel_jobs(conn, [cancelled])
+        wait_until(lambda: not lives(of_run), 15, "the program of the cancelled run has ended")
+        assert (lives(of_pool), lives(of_server)) == (True, True)
+
+        proc.kill(one.worker_pids()[0])
+        wait_until(lambda: not lives(of_pool) and not lives(of_server), 15, "the worker's programs have ended")
+    finally:
+        for pid in (of_run, of_pool, of_server):
+            if lives(pid):
+                proc.kill(pid)
+            proc.reap(pid)
+
+
+def test_a_worker_that_finds_other_files_than_the_first_says_so(service: Start, tmp_path: Path) -> None:
+    (tmp_path / "looking.py").write_text(f"import prices\n{HANDLERS}")
+    prices = tmp_path / "prices.py"
+    prices.write_text("TAX = 7")
+    one = service(handlers="looking", processes=1, under=launcher(), env={"PYTHONPATH": str(tmp_path)})
+    proc.kill(one.wait_event("worker.ready", 30)["pid"])
+    second = one.wait_event("worker.ready", 30, count=2)["pid"]
+    assert one.events("worker.code_changed") == []
+
+    prices.write_text("TAX = 19")
+    proc.kill(second)
+    third = one.wait_event("worker.ready", 30, count=3)["pid"]
+    assert one.wait_event("worker.code_changed")["files"] == [str(prices)]
+
+    prices.unlink()
+    proc.kill(third)
+    assert one.wait_event("worker.code_changed", 30, count=2)["files"] == [str(prices)]
+
+
+def test_the_metrics_tell_of_the_process(tmp_path: Path) -> None:
+    code = (
+        "import os, sys; from supervisor import metrics; held = [os.pipe() for _ in range(50)];"
+        "print(metrics.render(sys.argv[1]).decode())"
+    )
+    said = subprocess.run([*launcher(), sys.executable, "-c", code, tmp_path], capture_output=True, text=True)
+    assert said.returncode == 0, said.stderr
+    seen = {one.name: one.value for family in text_string_to_metric_families(said.stdout) for one in family.samples}
+    assert 2**22 < seen["process_resident_memory_bytes"] < 2**33
+    assert seen["process_cpu_seconds_total"] > 0
+    assert 103 <= seen["process_open_fds"] < seen["process_max_fds"] == 256

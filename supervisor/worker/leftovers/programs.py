@@ -147,7 +147,11 @@ def wrap_starts() -> None:
     popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
     os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn, _spawn_apart), _marking(os.posix_spawnp, _spawn_apart)
     os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
-    multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
+    if way().inherited:
+        multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
+    else:  # that function cannot begin a session, but the one that it calls can
+        below = vars(sys.modules["_posixsubprocess"])
+        below["fork_exec"] = _marking(below["fork_exec"], _fork_exec_apart)
     os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
 
 

@@ -1,0 +1,78 @@
+"""Tells when a worker that imports the handlers itself finds other files than the service's first worker did.
+
+    the first worker   imports the handlers, and records the time and size of each file that this has loaded
+    each later worker  compares the files with the record before its import, which may fail
+
+Always true: the record appears whole, and is never replaced. No worker fails for lack of it.
+"""
+
+import contextlib
+import json
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from supervisor.runtime.log import get_logger
+
+_RECORD_NAME: Final = "imported-files.json"
+_NAMED: Final = 20
+
+logger = get_logger("worker")
+
+
+@contextlib.contextmanager
+def watching(service_dir: str) -> Iterator[None]:
+    """The block imports the handlers. Warn if their files have changed, or record them if this is the first import."""
+    record, before = Path(service_dir, _RECORD_NAME), set(sys.modules)
+    with _optional():
+        known = json.loads(record.read_bytes()) if record.exists() else {}
+        if changed := sorted(file for file, stamp in known.items() if _stamp(file) != stamp):
+            logger.warning(
+                "worker.code_changed",
+                reason=f"{len(changed)} of the handlers' {len(known)} files changed after the service had started",
+                files=changed[:_NAMED],
+                did="imports them as they are now; older workers keep the old code",
+                remedy="mend the files if the import fails, and restart the service",
+            )
+    yield
+    with _optional():
+        if not record.exists():
+            _record(record, {file: _stamp(file) for file in _files(set(sys.modules) - before)})
+
+
+def _record(record: Path, stamps: dict[str, list[int] | None]) -> None:
+    draft = record.with_suffix(f".{os.getpid()}")
+    draft.write_text(json.dumps(stamps), encoding="utf-8")
+    with contextlib.suppress(FileExistsError):  # another worker was faster
+        os.link(draft, record)
+    draft.unlink()
+
+
+def _files(modules: set[str]) -> Iterator[str]:
+    for name in modules:
+        with contextlib.suppress(AttributeError):  # it has no file
+            file = object.__getattribute__(sys.modules.get(name), "__file__")  # this wakes no lazy module
+            if isinstance(file, str):
+                yield file
+
+
+def _stamp(file: str) -> list[int] | None:
+    try:
+        found = os.stat(file)
+    except OSError:
+        return None
+    return [found.st_mtime_ns, found.st_size]
+
+
+@contextlib.contextmanager
+def _optional() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        logger.warning(
+            "worker.code_not_compared",
+            reason=f"the record of the handlers' files cannot be used: {error}",
+            remedy="see that SUPERVISOR_RUN_DIR is writable",
+        )
