@@ -6,6 +6,7 @@ The command line, MCP, the dashboard and Django's admin make their commands from
 
 Always true: an answer counts what the database has done, not what was asked for. On an autocommit connection each batch
 is committed by itself. If a command changes other jobs too, it lists the jobs that match before it changes the first.
+A command that ends jobs takes those that wait before those that they wait for, so that it does not start them.
 
 Elsewhere: the commands (jobs.py); the filter (selection.py); the batches (paging.py).
 """
@@ -14,11 +15,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from supervisor.control import paging
 from supervisor.control.selection import Selection, select
+from supervisor.db.schema.constants import GATES
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -67,6 +69,7 @@ class JobCommand(ABC):
         final: It cannot be undone. Pages then ask before they send it, even for one job.
         permission: The action in the name of Django's permission for it.
         spreads_as: The status that it gives to its jobs, if it also gives that to jobs that belong to them.
+        ends_jobs: Jobs that wait for its jobs may go on afterwards.
         spares_running: It finds running jobs, but leaves them alone.
     """
 
@@ -82,6 +85,7 @@ class JobCommand(ABC):
     final: ClassVar[bool] = False
     permission: ClassVar[str] = "change"
     spreads_as: ClassVar[str | None] = None
+    ends_jobs: ClassVar[bool] = False
     spares_running: ClassVar[bool] = False
 
     @classmethod
@@ -115,23 +119,83 @@ class JobCommand(ABC):
     ) -> Operation[Answer]:
         """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the size of the batch."""
         answer, unmet = Answer(), set[int]()
+        parts: list[Selection] | list[list[int]]
         if isinstance(jobs, Selection):
             yield from self.check(schema, jobs)
-            if self.spreads_as or self.disturbs(jobs):
-                unmet.update((yield from paging.count(schema, jobs, start, kept=None)).ids)
-                jobs = self.listed(jobs, unmet)
+            parts = yield from self.parts(schema, jobs, start, listing=self.spreads_as is not None)
+            unmet.update(one for part in parts for one in part.among or ())
+            parts = parts or [jobs]
+        else:
+            parts = [(yield from self.in_order(schema, jobs))]
+            if self.spreads_as and len(jobs) > paging.BATCH:
+                fitting = self.listed(Selection(self.statuses), jobs)
+                unmet.update((yield from paging.count(schema, fitting, kept=None)).ids)
 
         def use(batch: list[int]) -> Operation[None]:
+            known = len(answer.missing)
             yield from self.apply(schema, batch, answer)
-            unmet.difference_update(batch)
+            unmet.difference_update(set(batch).difference(answer.missing[known:]))
             if watch is not None:
                 watch(answer, len(batch))
 
-        yield from paging.batches(schema, jobs, use, start)
-        if self.spreads_as and unmet:  # earlier batches may have taken them along
-            along = Selection((self.spreads_as,), among=tuple(sorted(unmet)))
-            answer.done += (yield from paging.count(schema, along)).total
+        for part in parts:
+            yield from paging.batches(schema, part, use, start)
+        along = yield from self.taken_along(schema, unmet)
+        answer.done += len(along)
         answer.left = sorted(set(answer.left))  # both rounds may have met a job
-        if isinstance(jobs, Selection):
-            answer.missing.clear()  # it is no error if a job ends before its batch
+        # With a filter, it is no error if a job ends before its batch.
+        answer.missing = [] if isinstance(jobs, Selection) else sorted(set(answer.missing).difference(along))
         return answer
+
+    def parts(
+        self, schema: str, wanted: Selection, start: paging.Place | None, *, listing: bool = False
+    ) -> Operation[list[Selection]]:
+        """List the jobs that match, and divide them into parts that must be taken in this order.
+
+        Unless *listing*, there are no parts if the command can find its jobs as it goes.
+        """
+        first: list[int] = []
+        if self.ends_jobs and not {"queued", "waiting"}.isdisjoint(wanted.statuses):
+            first = yield from _waiting_for_jobs(schema, wanted, start)
+        if not (first or listing or self.disturbs(wanted)):
+            return []
+        every = {*first, *(yield from paging.count(schema, wanted, start, kept=None)).ids}
+        if len(every) <= paging.BATCH:
+            return [self.listed(wanted, every)]
+        early = (first[at : at + paging.BATCH] for at in range(0, len(first), paging.BATCH))
+        return [self.listed(wanted, ids) for ids in (*early, every.difference(first))]
+
+    def in_order(self, schema: str, ids: list[int]) -> Operation[list[int]]:
+        """Put *ids* into the order in which batches must take them."""
+        if not self.ends_jobs or len(ids) <= paging.BATCH:
+            return ids
+        first = yield from _waiting_for_jobs(schema, Selection(("queued",), among=tuple(sorted(set(ids)))), None)
+        return list(dict.fromkeys((*first, *ids)))
+
+    def taken_along(self, schema: str, unmet: Collection[int]) -> Operation[list[int]]:
+        """Those of the jobs *unmet* that were changed with another job, before their own batch came."""
+        if not (self.spreads_as and unmet):
+            return []
+        along = Selection((self.spreads_as,), among=tuple(sorted(unmet)))
+        return (yield from paging.count(schema, along, kept=None)).ids
+
+
+def _waiting_for_jobs(schema: str, wanted: Selection, start: paging.Place | None) -> Operation[list[int]]:
+    """The jobs of *wanted* that the end of another job may start, each before the jobs that it waits for.
+
+    At a gate, a job waits for older jobs, or for jobs that have passed this gate. A job that gathers is older than its
+    members and takes them along. So it comes after the jobs at gates, except for those that are members.
+    """
+    waiting = (yield from paging.count(schema, replace(wanted, statuses=("waiting",)), start, kept=None)).ids
+    if not waiting:
+        return []
+
+    def those(**conditions: object) -> Operation[list[int]]:
+        some = Selection(("queued",), conditions, tuple(waiting))
+        return (yield from paging.count(schema, some, start, kept=None)).ids
+
+    gathering, at_gates = (yield from those(waits_for="jobs")), list[int]()
+    for gate in GATES:
+        at_gates += reversed((yield from those(waits_for=gate)))
+    later = {*gathering, *(yield from those(is_gathered=True))}
+    return list(dict.fromkeys((*(one for one in at_gates if one not in later), *gathering, *at_gates)))

@@ -167,6 +167,7 @@ class CancelJobs(JobCommand):
     statuses = ("queued", "running")
     unfit = "neither queued nor running"
     spreads_as = "cancelled"
+    ends_jobs = True
 
     kill_s: float | None = None
 
@@ -210,6 +211,11 @@ class ReleaseOrder(JobCommand):
     unfit = "held no ordering key, or not dead"
     final = True
 
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        wanted = super().select(values, any_name=any_name)
+        return replace(wanted, conditions={**wanted.conditions, "holds_order": True})
+
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         answer.note(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
@@ -230,7 +236,7 @@ class DeleteJobs(JobCommand):
     statuses = STATUSES
     unfit = "not in the queue or its history"
     why_left = "still running; cancel first, and delete again after the run has stopped"
-    final = spares_running = True
+    final = ends_jobs = spares_running = True
 
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
         if "payload_contains" not in wanted.conditions:
@@ -256,7 +262,8 @@ class DeleteJobs(JobCommand):
             rows = yield from commands.call(schema, "delete_job", ids)
             answer.note(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
 
-        return paging.batches(schema, batch, erase)  # a program may give any number of ids
+        ordered = yield from self.in_order(schema, batch)  # a program may give any number of ids
+        yield from paging.batches(schema, ordered, erase)
 
 
 COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder, DeleteJobs)

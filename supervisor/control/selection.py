@@ -181,7 +181,7 @@ class Selection:
     """A filter that was checked.
 
     Attributes:
-        conditions: All conditions but the status, as the SQL takes them.
+        conditions: All conditions but the status, as the SQL takes them. Commands may add some of their own.
         among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
     """
 
@@ -197,7 +197,7 @@ class Selection:
     @property
     def slow(self) -> bool:
         """Whether testing a job takes long."""
-        return any(CONDITIONS[name].slow for name in self.conditions)
+        return any(one.slow for name, one in CONDITIONS.items() if name in self.conditions)
 
     def unreadable(self) -> "Selection":
         """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""

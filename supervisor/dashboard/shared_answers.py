@@ -94,6 +94,21 @@ class SharedAnswers:
         """Run the operation that *make* returns for the schema. It cannot change anything."""
         return await self.pool.look(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
 
+    async def read_long(self, make: Callable[[str], Operation[T]]) -> T:
+        """Like `read`, for an operation of any length. Each statement has its own turn and its own time limit."""
+
+        def single(statement: Any, schema: str) -> Operation[Any]:
+            return (yield statement)
+
+        operation, rows = make(self.pool.schema), None
+        while True:
+            try:
+                statement = operation.send(rows)
+            except StopIteration as end:
+                answer: T = end.value
+                return answer
+            rows = await self.read(partial(single, statement))
+
     async def send(self, make: Callable[[str], Operation[T]]) -> T:
         """Run the operation that *make* returns for the schema, and commit it."""
         return await self.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))

@@ -255,12 +255,22 @@ class JobAdmin(QueueAdminBase):
             context = self.admin_site.each_context(request) | question | {"fields": fields, "upto": max(ids, default=0)}
             return TemplateResponse(request, "admin/supervisor/job/question.html", context)
 
-        def do(job: Model) -> bool:
-            answer: Any = adapters.of(queue_connection()).run(kind().carry_out(queue_schema(None), [job.pk]))
-            return bool(answer.done or answer.asked)
-
+        # All in one command: if they went one by one, the end of one could start another.
+        chosen, changed = list(jobs), [0]
+        operation = kind().carry_out(
+            queue_schema(None),
+            sorted(job.pk for job in chosen),
+            watch=lambda so_far, _: changed.append(so_far.done + so_far.asked),
+        )
+        try:
+            answer: Any = adapters.of(queue_connection()).run(operation)
+        except SupervisorError as error:
+            self.message_user(request, f"Stopped after {changed[-1]:,} of the jobs: {clean(error)}", messages.ERROR)
+            return None
+        unchanged = {*answer.left, *answer.missing}
         reasons = ", or ".join(filter(None, (kind.unfit, kind.why_left)))
-        self.command(request, jobs, do, kind.past, _NOT_DONE.get(kind.name, f"Left alone ({reasons})"))
+        not_done = _NOT_DONE.get(kind.name, f"Left alone ({reasons})")
+        self.command(request, chosen, lambda job: job.pk not in unchanged, kind.past, not_done)
         return None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:

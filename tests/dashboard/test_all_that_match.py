@@ -9,6 +9,7 @@ from selenium.webdriver.common.keys import Keys
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.gates import look
 from tests.support.jobs import dead, enqueue
 
 Start = Callable[..., Dashboard]
@@ -72,6 +73,21 @@ def test_a_cancel_that_fails_half_way_says_how_far_it_is_and_goes_on(db: Databas
     whole = finish(page, half)
     assert (whole["done"], whole["asked"]) == (2, 1)
     assert (ids(db, "cancelled"), ids(db, "queued")) == ([first, last], others)
+
+
+@pytest.mark.parametrize("order", ["cancel", "delete"])
+def test_the_first_job_of_a_key_stays_until_those_behind_it_have_ended(
+    order: str, db: Database, dashboard: Start
+) -> None:
+    [first] = enqueue(db, "k", ordering_key="o")
+    behind = enqueue(db, "k", ordering_key="o", count=1001)
+    look(db.connect())
+    db.execute(f"alter table supervisor.dead_letter add constraint broken check (id <> {behind[-1]})")
+    page = dashboard()
+    half = finish(page, page.json(f"/jobs/all?order={order}&kind=k"))
+    assert ("broken" in half["reason"], ids(db, "queued")[0]) == (True, first)
+    db.execute("alter table supervisor.dead_letter drop constraint broken")
+    assert (finish(page, half)["done"], ids(db, "queued")) == (1002, [])
 
 
 def test_a_long_cancel_by_keyboard_goes_on_by_itself(db: Database, dashboard: Start, browser: Browser) -> None:

@@ -18,11 +18,14 @@ from supervisor.control.jobs import COMMANDS
 from supervisor.control.paging import BATCH
 from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS
+from supervisor.db.queries import job_commands
+from supervisor.db.queries.steps import Wait
 from supervisor.runtime import exit_codes
 from tests.django.test_admin import browser, told  # noqa: F401
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.gates import look
 from tests.support.jobs import dead, enqueue
 from tests.support.queue import Holder
 
@@ -227,3 +230,68 @@ def test_actions_of_the_admin_reach_the_jobs_that_it_lists(
     asked = admin.post(f"/admin/supervisor/{page}", {"action": "delete", **every})
     assert "Deleted: 3" in told(admin, page, **dict(asked.context["fields"]), _sure=asked.context["upto"])
     assert db.rows("select id, status from supervisor.jobs order by id") == [(beyond, "queued"), (other, "queued")]
+
+
+@pytest.mark.parametrize("door", ["filter", "ids", "admin"])
+@pytest.mark.parametrize("order", ["cancel", "delete"])
+def test_no_batch_starts_a_job_that_a_later_one_would_end(
+    order: str,
+    door: str,
+    browser: Any,  # noqa: F811
+    db: Database,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    worker, conn = Holder(db), db.connect()
+
+    def add(kind: str = "k", **options: Any) -> int:
+        return supervisor.enqueue(conn, kind, **options).id
+
+    gatherer = add(ordering_key="g")
+    look(conn)
+    [run] = worker.claim().jobs
+    members = [add(after=[add("other", in_=3600)], headers={"supervisor-parent-job": str(gatherer)}) for _ in range(3)]
+    worker.wait(run, Wait("all", 1, 1, "jobs", None, None), members)
+    heads = [add(ordering_key="o"), add(concurrency_key="c", concurrency_limit=1)]
+    second = add(after=heads[:1], after_failed="run")
+    waiting = [gatherer, *members, second, add(after=[second], after_failed="run"), add(ordering_key="g")]
+    waiting += [add(ordering_key="o"), add(concurrency_key="c", concurrency_limit=1)]
+    waiting.append(add(after=members[:1], after_failed="run"))
+    every, started = sorted(heads + waiting), set[int]()
+    look(conn)
+
+    kind = next(one for one in COMMANDS if one.name == order)
+    name = {"cancel": "cancel", "delete": "call"}[order]
+    send = getattr(job_commands, name)
+
+    def after_a_check_of_the_gates(*arguments: Any, **options: Any) -> Any:
+        look(conn)
+        due = db.rows("select id from supervisor.job where id = any (%s) and run_at <= now()", [waiting])
+        started.update(one for (one,) in due)
+        return send(*arguments, **options)
+
+    monkeypatch.setattr(job_commands, name, after_a_check_of_the_gates)
+    monkeypatch.setattr("supervisor.control.paging.BATCH", 1)
+    if door == "admin":
+        admin = browser("view_job", "change_job", "delete_job")
+        said = told(admin, "job/", action=order, _selected_action=every, _sure=every[-1])
+        assert said == [f"{kind.past}: {len(every)}"]
+    else:
+        given: Any = {"kind": "k"} if door == "filter" else {"jobs": every}
+        assert getattr(supervisor, f"{order}_jobs")(db.connect(), **given) == (len(every), 0)
+    assert started == set()
+    left = db.rows("select status from supervisor.jobs where kind = 'k'")
+    assert left == ([("cancelled",)] * len(every) if order == "cancel" else [])
+
+
+def test_a_release_counts_only_the_jobs_that_hold_a_key(db: Database) -> None:
+    dead(db, "k")
+    worker = Holder(db)
+    for key, on_dead in (("a", "hold"), ("b", "next")):
+        enqueue(db, "k", ordering_key=key, on_dead=on_dead, max_attempts=1)
+    look(worker.conn)
+    worker.settle(worker.claim(2).jobs, "failed", error="ValueError")
+    assert db.statuses() == {"dead": 3}
+    with Dashboard(db) as dashboard:
+        asked = dashboard.json("/jobs/all?order=release&kind=k")
+        assert asked["matching"] == 1
+        assert dashboard.order(asked["next"]).headers["location"].endswith("done=1")

@@ -4,14 +4,13 @@
     POST  works for about a second, and answers with the address at which to go on, until all jobs are read
 
 The address holds all that is known about a command. So any dashboard behind a load balancer can go on with it, and it
-stops when the operator leaves the page. But if the command can change which jobs match, one request lists them all and
-then changes them all: an address cannot hold that list.
+stops when the operator leaves the page. But if the command can change which jobs match, or if it ends jobs that wait for
+others, one request lists them all and then changes them all: an address cannot hold that list.
 
 Always true: the statement of the list decides which jobs match. A command reaches no job that was added or has died
 after the operator was asked, so a request whose answer was lost may be sent again. Each batch is committed by itself.
 """
 
-import math
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -62,11 +61,19 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     if not after:
         await _check(answers, given, wanted)
     try:
-        reached = wanted
-        if given.disturbs(wanted):
-            matching = [one async for ids, _ in answers.batches(wanted, place) for one in ids]
-            reached, until = given.listed(wanted, matching), math.inf
-        async for ids, following in answers.batches(reached, place, paging.BATCH):
+        parts: list[Selection] = []
+        if not (after or round_) or given.disturbs(wanted):
+            parts = await answers.read_long(partial(given.parts, wanted=wanted, start=place))
+        if parts:  # after an error the place is the same, so the next request lists the jobs that are left
+            unmet = {one for part in parts for one in part.among or ()}
+            for part in parts:
+                async for ids, _ in answers.batches(part, place, paging.BATCH):
+                    if ids:
+                        done += await actions.carry_out(answers, command, ids, _options(params))
+                        unmet.difference_update(ids)
+            done += Done(command, len(await answers.read_long(partial(given.taken_along, unmet=unmet))))
+            return _page(params, wanted, done, None, {})
+        async for ids, following in answers.batches(wanted, place, paging.BATCH):
             if ids:
                 done += await actions.carry_out(answers, command, ids, _options(params))
             place = following
