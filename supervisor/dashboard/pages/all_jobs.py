@@ -4,8 +4,8 @@
     POST  works for about a second, and answers with the address at which to go on, until all jobs are read
 
 The address holds all that is known about a command. So any dashboard behind a load balancer can go on with it, and it
-stops when the operator leaves the page. But if the command can change which jobs match, or if it ends jobs that wait for
-others, one request lists them all and then changes them all: an address cannot hold that list.
+stops when the operator leaves the page. But if the command can change which jobs match, or if it ends jobs that wait
+for others, one request lists them all and then changes them all: an address cannot hold that list.
 
 Always true: the statement of the list decides which jobs match. A command reaches no job that was added or has died
 after the operator was asked, so a request whose answer was lost may be sent again. Each batch is committed by itself.
