@@ -157,6 +157,8 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         if (point := _time(entry.get(name))) is not None:
             facts[name] = _utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
+    if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):
+        sentence = "moved by an operator ({by}) to {to}; it had waited without a time limit"
     try:
         text = event if sentence is None else sentence.format(**facts)
     except KeyError:  # not an entry of this service
@@ -179,7 +181,9 @@ def _of_handler(one: HandlerStep) -> Step:
     if one.waits:
         return Step(one.began_at, "waiting", f"waits in step {one.name} for {one.text}", jobs=one.jobs)
     error = None
-    if one.state == "cancelled":
+    if one.state == "cancelled" and one.ended_at is None:  # the database does not keep when
+        text = f" began, and was later cancelled by the handler{tries}"
+    elif one.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
     elif one.state == "no value":
         text = f": {one.line}"

@@ -9,7 +9,7 @@ import pytest
 from supervisor import adapters, cancel_jobs
 from supervisor.control.needs import close_need
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.steps import Wait, await_steps
+from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.errors import InvalidJob
 from supervisor.runtime import encryption
 from tests.db.test_begun import running, waiting
@@ -80,6 +80,30 @@ def test_each_count_of_waiting_jobs_leads_to_exactly_them(db, dashboard, tmp_pat
         assert cli("jobs", command, str(asleep), "--json").document["status"] == "queued"
     [queue] = cli("status", "--json").document["queues"]
     assert (queue["waiting"], queue["scheduled"], queue["due"]) == (4, 1, 1)
+
+
+def test_a_job_with_a_key_is_counted_for_what_it_waits_for(db, dashboard):
+    holder, room = Holder(db), {"concurrency_key": "c", "concurrency_limit": 1}
+    in_step = waiting(db, holder, "signal", **room)
+    later = [enqueue(db, "k", delay=3600, **keys)[0] for keys in ({}, room, {"ordering_key": "o"})]
+    look(holder.conn)
+    page = dashboard()
+    shown = page.json("/queues")
+    assert (shown["queues"][0]["scheduled"], listed(page, "/jobs?status=scheduled")) == (3, later)
+    assert (shown["gates"]["concurrency"]["jobs"], listed(page, "/jobs?waits_for=concurrency")) == (1, later[1:2])
+    assert listed(page, "/jobs?waits_for=signal") == [in_step]
+    assert ["permits" in page.get(f"/jobs/{one}").text for one in (in_step, later[1])] == [False, True]
+
+
+def test_a_wait_has_ended_when_its_signal_came_and_not_when_its_job_went_on(db):
+    holder = Holder(db)
+    one = awaiting(db, holder, "go")
+    db.execute("select supervisor.signal('go', '7')")
+    look(holder.conn)
+    [held] = holder.claim().jobs
+    note = StepNote(one, held.token, StoredStep("w1", 1, 1, "signal", "done", "7", 0), ran_s=0.0)
+    assert store_steps_sync(holder.conn, db.schema, holder.session, [note]) == {0}
+    assert db.value("select ended_at from supervisor.step") == db.value("select sent_at from supervisor.signal")
 
 
 def test_waiting_jobs_behind_many_scheduled_ones_are_not_denied(db):

@@ -167,6 +167,7 @@ def of_handler(name: str, state: str, **changed: Any) -> dict[str, Any]:
         (of_handler("a", "done", value="null"), "done", "", "a: done after 2.0 s"),
         (of_handler("a", "done", kind="signal", value="7"), "done", "7", "a: the signal came after 2.0 s"),
         (of_handler("a", "failed", kind="signal"), "failed", "no signal came in time", "a: failed after 2.0 s"),
+        (of_handler("a", "cancelled", kind="signal"), "cancelled", "", "a began, and was later cancelled"),
         (of_handler("a", "begun"), "in doubt", "", "a began, and has no result"),
         (of_handler("a", "begun", last_error="E: x\ny", failures=2), "failed", "E: x", "has no result, 2 tries"),
         (of_handler("a", "waiting", signal="s"), "waits", "the signal 's'", "waits in step a for the signal 's'"),
@@ -193,3 +194,9 @@ def test_a_job_that_waits_without_a_limit_is_never_due() -> None:
     assert told(tell({**row(run_at=never), "waits_for": "signal"}, at(10))) == [(0, "enqueued")]
     limited = tell({**row(run_at=at(60)), "waits_for": "signal"}, at(10))
     assert limited.steps[-1].text == "due again, if its wait has not ended before"
+
+
+def test_a_wait_without_a_limit_is_moved_from_no_date() -> None:
+    moved = entry(5, "rescheduled", by="ann", was="9999-12-31T00:00:00+00:00", to=at(60).isoformat())
+    said = tell(row(errors=[moved]), at(10)).steps[-1].text
+    assert said == "moved by an operator (ann) to 2026-06-01 12:01:00 UTC; it had waited without a time limit"

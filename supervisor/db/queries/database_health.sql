@@ -46,6 +46,25 @@ select l.queue, x.count
  where x.count > 0
 
 
+-- later_at_gates: count the jobs of each lane that wait at a gate and are due later. They are scheduled too.
+--
+-- Params   limit: the most parked jobs that are read per lane.
+-- Returns  per lane: queue, count, and whether the limit was reached.
+-- Locks    none.
+-- Index    job_lane, as waiting_depths; gated_pkey and step_pkey for each job.
+select l.queue, x.count, x.more
+  from {schema}.lane l
+ cross join lateral (
+       select count(*) filter (where exists (
+                  select from {schema}.gated g
+                   where g.job_id = y.id and g.gate is not null and g.due_at > now() and not {in_step} offset 0)),
+              count(*) = %(limit)s as more
+         from (select j.id from {schema}.job j
+                where j.queue = l.queue and j.priority = l.priority and j.run_at = {parked_at}
+                order by j.run_at, j.id + 0 limit %(limit)s) y) x
+ where x.count > 0 or x.more
+
+
 -- dead_depths: count the latest dead jobs by queue.
 --
 -- Params   limit: the most dead letters read, latest first.

@@ -5,7 +5,8 @@
 --          these jobs was due (0: none is due, null: none waits). A row per kind of step (sleep, signal, jobs): its
 --          name, how many jobs wait in such steps, and seconds since the first of them began (null: none waits). A step whose
 --          time has come no longer waits. Then a row `notes`: 0, and the seconds for which the oldest note has been
---          overdue (null: none is). Last in each row: whether the limit was reached.
+--          overdue (null: none is). Last in each row: whether the limit was reached. A job that waits in a step does not
+--          count at the gate of its concurrency key or rate key.
 -- Locks    none.
 -- Index    gated_order_waiting, gated_concurrency_waiting, gated_rate_waiting, step_waiting from their starts;
 --          job_after_child one entry per child, and gated_pkey; gate_note_pkey from its start. While an old snapshot
@@ -23,11 +24,15 @@ union all
 select 'order', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
   from (select g.due_at from {schema}.gated g where g.gate = {order_gate} order by g.ordering_key, g.job_id limit %(limit)s) x
 union all
-select 'concurrency', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
-  from (select g.due_at from {schema}.gated g where g.gate = {concurrency_gate} order by g.concurrency_key, g.due_at, g.job_id limit %(limit)s) x
+select 'concurrency', count(*) filter (where not {in_step}),
+       greatest(0, extract(epoch from clock_timestamp() - min(g.due_at)))::float8, count(*) = %(limit)s
+  from (select x.job_id, x.due_at from {schema}.gated x where x.gate = {concurrency_gate}
+         order by x.concurrency_key, x.due_at, x.job_id limit %(limit)s) g
 union all
-select 'rate', count(*), greatest(0, extract(epoch from clock_timestamp() - min(x.due_at)))::float8, count(*) = %(limit)s
-  from (select g.due_at from {schema}.gated g where g.gate = {rate_gate} order by g.rate_key, g.due_at, g.job_id limit %(limit)s) x
+select 'rate', count(*) filter (where not {in_step}),
+       greatest(0, extract(epoch from clock_timestamp() - min(g.due_at)))::float8, count(*) = %(limit)s
+  from (select x.job_id, x.due_at from {schema}.gated x where x.gate = {rate_gate}
+         order by x.rate_key, x.due_at, x.job_id limit %(limit)s) g
 union all
 select k.kind, w.count, w.oldest_s, w.more
   from unnest(array['sleep', 'signal', 'jobs']) as k (kind)
@@ -57,7 +62,7 @@ with mine as materialized (
     select g.* from {schema}.gated g where g.job_id = %(id)s::bigint),
 children as materialized (
     select l.child from {schema}.job_after l where l.parent = %(id)s::bigint order by l.child limit %(some)s)
-select ({gate_names})[g.gate] as gate,
+select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) then ({gate_names})[g.gate] end as gate,
        coalesce(g.gate = {dead_gate} and g.ordering_hold and g.ordering_key is not null, false) as holds,
        g.ordering_key, g.concurrency_key, g.concurrency_limit, g.rate_key, g.rate_limit,
        extract(epoch from g.rate_period)::float8 as rate_period_s,

@@ -33,6 +33,7 @@ class QueueDepth:
     """The numbers of jobs of one queue.
 
     Attributes:
+        scheduled: Jobs that are due later. Those at a gate are waiting too.
         waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
         oldest_due_s: How many seconds the first due job has waited.
         at_least: The names of the counts that are lower bounds.
@@ -130,6 +131,12 @@ def depths(conn: Connection, schema: str, *, most: int = MOST_COUNTED, running: 
         depth.waiting = (depth.waiting or 0) + min(count, most)
         if count > most and "waiting" not in depth.at_least:
             depth.at_least.append("waiting")
+    at_gates = _patiently(conn, schema, "later_at_gates", MOST_COUNTED + 1) if parked else []
+    for queue, count, more in [(queue, 0, True) for queue, _ in parked or ()] if at_gates is None else at_gates:
+        depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
+        depth.scheduled += min(count, most)
+        if (more or count > most) and "scheduled" not in depth.at_least:
+            depth.at_least.append("scheduled")
     for queue, count in rows_sync(conn, schema, "dead_depths", limit=MOST_COUNTED + 1):
         depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
         depth.dead = min(count, MOST_COUNTED)

@@ -67,7 +67,10 @@ PLACEHOLDERS: Final = {
     # Whether the queued job x is called waiting: it is parked, or it is due later because of one of its steps.
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
     " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
-    # The same for a row of the view jobs.
+    # Whether the job of g, a row of gated, stands at its gate only because a step of it waits. It asks for no turn yet.
+    "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
+    " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
+    # is_waiting for a row of the view jobs.
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",

@@ -104,7 +104,10 @@ begin
            origin = excluded.origin, seen = excluded.seen, again = excluded.again, took_s = coalesce(excluded.took_s, s.took_s),
            -- A wait that was given up goes on as it was if the attempt fails, so it keeps what it has.
            value = case when excluded.state = 'woken' then s.value else excluded.value end,
-           ended_at = case when excluded.state <> 'begun' then coalesce(excluded.ended_at, s.ended_at) end,
+           -- A wait for a signal has ended when the signal came, however late its job goes on.
+           ended_at = case when excluded.state <> 'begun' then coalesce(
+                          case when excluded.state = 'done' and s.signal is not null then ({schema}.wait_end(s, v_now)).at end,
+                          excluded.ended_at, s.ended_at) end,
            until = case when excluded.state = 'woken' then s.until else excluded.until end,
            signal = case when excluded.state = 'woken' then s.signal end,
            -- A retry checks all gathered jobs again. A done step keeps only some of them, for display.

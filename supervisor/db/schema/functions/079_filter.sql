@@ -60,8 +60,8 @@ declare
                 $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
                 -- A job at a gate that is due later is both scheduled and waiting. One in a step only waits.
-                and (not {is_waiting} or exists (select from {schema}.gated g where g.job_id = x.id and g.gate is not null offset 0)
-                                         and not exists (select from {schema}.step s where s.job_id = x.id and s.state = 'waiting' offset 0))
+                and (not {is_waiting} or exists (
+                         select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
              or $1 -> 'status' ? 'waiting' and {is_waiting}))
         and (not $1 ? 'at' or $1 -> 'status' ? 'queued' or x.status = 'queued'
              or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(($1 ->> 'at')::bigint + 1))
@@ -73,7 +73,8 @@ declare
                   where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
         and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
         and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
-                 exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for' offset 0)
+                 exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for'
+                            and not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) offset 0)
               or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state = 'waiting'
                             and (s.until is null or s.until > now()) offset 0)))
         and (not $1 ? 'need' or exists (
