@@ -17,10 +17,11 @@ _HARMLESS: Final = frozenset(
 )
 _MAY_END: Final = re.compile(r"commit|end|abort|rollback|prepare", re.IGNORECASE)
 _BODIES: Final = re.compile(  # what is no statement of its own in PostgreSQL
-    r"""--[^\n]*|/\*.*?\*/|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1"""
+    r"""--[^\n]*|/\*|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1"""
     r"|\bbegin\s+atomic\b.*?;\s*end\b",
     re.DOTALL,
 )
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _ENDS: Final = re.compile(r"(^|;)\s*(commit|end|abort|prepare\s+transaction|rollback(?!(\s+\w+)?\s+to\b))\b")
 
 
@@ -44,4 +45,17 @@ def writes(text: str) -> bool:
 
 def ends_transaction(text: str) -> bool:
     """Whether one of the statements in *text* commits the transaction of PostgreSQL, or rolls all of it back."""
-    return _MAY_END.search(text) is not None and _ENDS.search(_BODIES.sub(" ", text.lower())) is not None
+    return _MAY_END.search(text) is not None and _ENDS.search(_without_bodies(text.lower())) is not None
+
+
+def _without_bodies(text: str) -> str:
+    """*text* with a space for each comment, quoted text and body of a function. In PostgreSQL, comments nest."""
+    kept, at = [], 0
+    while body := _BODIES.search(text, at):
+        kept.append(text[at : body.start()])
+        at = body.end()
+        depth = int(body[0] == "/*")
+        while depth and (mark := _COMMENT_MARK.search(text, at)):
+            depth += 1 if mark[0] == "/*" else -1
+            at = mark.end()
+    return " ".join([*kept, text[at:]])

@@ -242,7 +242,10 @@ def test_a_commit_as_text_is_refused_before_it_is_sent(db: Database) -> None:
 
 def test_which_statements_end_a_transaction() -> None:
     ending = ["/* now */ COMMIT", "select 1; end;", "rollback and chain", "abort", "prepare transaction 'a'"]
+    ending += ["/* a /* b */ c */ commit", "select '/*'; commit; -- */", "/* /* */ it's */ commit; select ''"]
     others = [
+        "select 1 /* /* a */ ; commit; */",
+        "select 1 /* /* a */ /* /* b */ */ ; end */, '; abort'",
         "ROLLBACK TO SAVEPOINT a",
         "rollback work to a",
         "select case when true then '; commit' end, e'\\'; end'",
