@@ -210,7 +210,8 @@ class OnConnection(InTest):
         async with self._turn():
             with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 async with nullcontext() if nested else self.savepoints.async_block(conn):
-                    yield conn
+                    with self.savepoints.for_handler(conn, is_async=True) as own, _cancelled_once(own):
+                        yield own
             await self._kept(_nothing())
 
     @contextmanager
@@ -221,8 +222,9 @@ class OnConnection(InTest):
             with (
                 psycopg.lent(self.finish(self._driver()), is_async=False) as conn,
                 nullcontext() if nested else self.savepoints.block(conn),
+                self.savepoints.for_handler(conn, is_async=False) as own,
             ):
-                yield conn
+                yield own
             self.finish(self._kept(_nothing()))
 
     async def _driver(self) -> Any:

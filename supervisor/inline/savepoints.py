@@ -12,10 +12,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter, async_transaction, is_idle, setting_now
+from supervisor.adapters.psycopg import (
+    PsycopgAdapter,
+    PsycopgAsyncAdapter,
+    async_transaction,
+    is_idle,
+    lent,
+    setting_now,
+)
 from supervisor.adapters.step_writes import checking
 from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.queries import commits as commits_sql
@@ -40,6 +47,7 @@ class Savepoints:
     def __init__(self) -> None:
         self.refused: Exception | None = None
         self._of_functions: set[str] | None = None
+        self._settings: dict[str, str] | None = None  # of the open savepoint
 
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
@@ -50,7 +58,7 @@ class Savepoints:
         adapter = PsycopgAdapter(conn)
         with conn.transaction():
             before = adapter.run(self._begin())
-            with refusing_ends(conn, before.settings):
+            with self._open(conn, before):
                 yield
             adapter.run(self._end(before))
 
@@ -63,9 +71,37 @@ class Savepoints:
         adapter = PsycopgAsyncAdapter(conn)
         async with async_transaction(conn):
             before = await adapter.run(self._begin())
-            with refusing_ends(conn, before.settings):
+            with self._open(conn, before):
                 yield
             await adapter.run(self._end(before))
+
+    @contextmanager
+    def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
+        """Yield a new connection object on the session of *conn*, with psycopg's defaults as in a worker.
+
+        So the loaders and factories of the caller, such as Django's, and those of the handler do not meet.
+        """
+        session = conn.pgconn
+        if session.pipeline_status:  # only the object that has begun a pipeline can use it
+            yield conn
+            return
+        notified = session.notify_handler
+        with (
+            lent(conn, is_async=not is_async) as between,  # only a change of the class makes a new object
+            lent(between, is_async=is_async) as own,
+            nullcontext() if self._settings is None else refusing_ends(own, self._settings),
+        ):
+            session.notify_handler = notified  # the caller may be listening
+            yield own
+
+    @contextmanager
+    def _open(self, conn: Any, before: BeforeBlock) -> Iterator[None]:
+        self._settings = before.settings
+        try:
+            with refusing_ends(conn, before.settings):
+                yield
+        finally:
+            self._settings = None
 
     def _begin(self) -> Operation[BeforeBlock]:
         if self._of_functions is None:

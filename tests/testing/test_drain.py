@@ -6,6 +6,8 @@ from typing import Any
 import psycopg
 import pytest
 from django.db import IntegrityError, transaction
+from psycopg.rows import dict_row
+from psycopg.types.json import set_json_loads
 from sqlalchemy import Engine, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
@@ -255,6 +257,67 @@ async def test_a_jobs_own_transaction_on_the_other_sort_of_connection(
 
 
 # -- other libraries -------------------------------------------------------------------------------
+
+
+def test_a_block_reads_as_in_a_worker_and_django_as_ever(django_conn: Any) -> None:
+    query = "select '[1]'::jsonb, pg_typeof(%s)::text"
+    seen = []
+
+    def by_django() -> Any:
+        with django_conn.cursor() as cursor:
+            cursor.execute(query, [1])
+            return cursor.fetchone()
+
+    @handler("d.reads")
+    def reads(job: Job) -> None:
+        with job.transaction() as own:
+            seen.append(own.execute(query, [1]).fetchone())
+            own.row_factory = dict_row
+            seen.append(by_django())
+
+    with transaction.atomic():
+        reads.enqueue(django_conn)
+        assert [ran.status for ran in drain(django_conn)] == ["done"]
+        assert [*seen, by_django()] == [([1], "smallint"), ("[1]", "integer"), ("[1]", "integer")]
+        transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_what_a_block_sets_on_its_connection_ends_with_it(shop: Database, autocommit: bool) -> None:
+    query = "select '[1]'::jsonb as one"
+    seen = []
+
+    @handler("d.sets")
+    def sets(job: Job) -> None:
+        with job.step_transaction("first") as own:
+            own.row_factory = dict_row
+            set_json_loads(len, own)
+            seen.append(own.execute(query).fetchone())
+        with job.transaction() as own:
+            seen.append(own.execute(query).fetchone())
+
+    conn = shop.connect(autocommit=autocommit)
+    sets.enqueue(conn)
+    assert [ran.status for ran in drain(conn)] == ["done"]
+    assert [*seen, conn.execute(query).fetchone()] == [{"one": 3}, ([1],), ([1],)]
+
+
+def test_a_block_leaves_the_caller_its_notifications_and_its_pipeline(shop: Database) -> None:
+    @handler("d.notifies")
+    def notifies(job: Job) -> None:
+        with job.transaction() as own:
+            own.execute("notify drained")
+
+    heard: list[psycopg.Notify] = []
+    with psycopg.connect(shop.conninfo, autocommit=True) as conn:
+        conn.add_notify_handler(heard.append)
+        conn.execute("listen drained")
+        notifies.enqueue(conn)
+        drain(conn)
+        assert [one.channel for one in heard] == ["drained"]
+        notifies.enqueue(conn)
+        with conn.transaction(), conn.pipeline():
+            assert [ran.status for ran in drain(conn)] == ["done"]
 
 
 def test_django(django_conn: Any, shop: Database) -> None:
