@@ -365,8 +365,9 @@ def retry_jobs(
     """
     if (from_step is not None or from_start) and (jobs is None or (from_step is not None and from_start)):
         raise InvalidJob("from_step", "or from_start is for jobs that are given by id, and not both at once")
-    if jobs is not None and filters.get("status") == "dead":  # it is the default
-        del filters["status"]
+    # The default is no filter, so with `kind=None` it cannot retry all dead jobs. Beside ids, only "cancelled" is one.
+    if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
+        filters.pop("status", None)
     step = None if from_step is None else check_key("from_step", from_step)
     command = RetryJobs(step, from_start, all_or_none=jobs is not None)
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))

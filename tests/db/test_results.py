@@ -348,6 +348,15 @@ async def test_orders_from_python_on_every_connection(db: Database) -> None:
             cancel_jobs(conn, **wrong)
 
 
+def test_the_status_dead_is_no_filter_of_a_retry_and_ids_may_come_with_statuses(db: Database) -> None:
+    conn = db.connect()
+    ids = enqueue(conn, 2, kind="a")
+    cancel_jobs(conn, ids)
+    with pytest.raises(InvalidJob, match="a filter must be given"):
+        retry_jobs(conn, status="dead", kind=None)
+    assert retry_jobs(conn, ids, status=["dead", "cancelled"]) == (2, 0)
+
+
 def test_retry_leaves_a_job_whose_key_is_taken(db: Database) -> None:
     conn = db.connect()
     [old] = enqueue(conn, kind="a", unique_key="u")
