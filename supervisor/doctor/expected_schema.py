@@ -60,9 +60,7 @@ def shipped() -> ExpectedSchema:
                 unique, late, name, on, rest = index.groups()
                 how = "" if on in partitioned else " concurrently"
                 made_by = f"create {unique or ''}index{how} {name} on {{schema}}.{on}{rest}"
-                found.indexes[name] = ExpectedIndex(
-                    on, "supervisor migrate" if late and not how else " ".join(made_by.split())
-                )
+                found.indexes[name] = ExpectedIndex(on, "supervisor migrate" if late else " ".join(made_by.split()))
     return found
 
 
