@@ -150,7 +150,7 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     """The calls that the handler has not acted on, each with its mark. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
-    raised = [call for call in failed if _follows_from(error, call.error)]
+    raised = [call for call in failed if any(one is call.error for one in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
     if timers and any(type(one) is TimeoutError and all(one is not call.error for call in raised) for one in chain):
         raised.append(timers[-1])

@@ -158,7 +158,8 @@ class Journal:
         alike = [one for one in alike if one.branch not in upwards(holder)]
         named, own = _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
-            alike = [one for one in alike if one.branch.function_names in {branch.function_names for branch in above}]
+            functions = {branch.function_names for branch in above}
+            alike = [one for one in alike if one.branch.function_names in functions]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
