@@ -19,6 +19,7 @@ from bench import (
     latency,
     memory,
     mixed,
+    options,
     outbox,
     paused,
     pinned,
@@ -35,6 +36,7 @@ from bench.tools.report import Bench, as_dict
 
 BENCHES: dict[str, Bench] = {
     "drain": drain,
+    "options": options,
     "latency": latency,
     "enqueue": enqueue,
     "mixed": mixed,
@@ -68,20 +70,20 @@ def main() -> int:
         one.add_argument("--json", action="store_true", help="print all figures as JSON, and nothing else")
         bench.arguments(one)
     suite.arguments(names.add_parser("all", help=suite.HELP, description=suite.HELP))
-    options = parser.parse_args()
+    given = parser.parse_args()
     # Treat SIGTERM like Ctrl-C, so that the bench stops its server and its services.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     def say(text: str) -> None:
-        print(text, file=sys.stderr if options.json else sys.stdout, flush=True)
+        print(text, file=sys.stderr if given.json else sys.stdout, flush=True)
 
-    if options.name == "all":
-        return suite.run(options, BENCHES, lambda text: print(text, flush=True))
-    report = BENCHES[options.name].run(options, say)
-    if options.chart and report.chart:
-        draw(report.chart, options.chart)
-    if options.json:
-        print(json.dumps({**as_dict(options.name, report), "line": report.line}, indent=2))
+    if given.name == "all":
+        return suite.run(given, BENCHES, lambda text: print(text, flush=True))
+    report = BENCHES[given.name].run(given, say)
+    if given.chart and report.chart:
+        draw(report.chart, given.chart)
+    if given.json:
+        print(json.dumps({**as_dict(given.name, report), "line": report.line}, indent=2))
     else:
         print(f"\n{report.line}")
     return 0

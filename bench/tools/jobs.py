@@ -1,16 +1,19 @@
 """The handlers that the benches run."""
 
 import asyncio
+import logging
 import os
 import socket
 import time
 from datetime import UTC, datetime
 
 from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS, WAIT_S
+from bench.tools.workload import EFFECT
 from supervisor import Job, handler
 
 SOCKET = "BENCH_SOCKET"
 _socket: socket.socket | None = None
+log = logging.getLogger("bench")
 
 
 @handler("bench.noop")
@@ -30,6 +33,30 @@ async def mark(n: int, note: str) -> None:
 async def call(n: int, note: str) -> None:
     """Wait, as for the answer of another service."""
     await asyncio.sleep(WAIT_S)
+
+
+@handler("bench.account")
+async def for_account(n: int, account: int, note: str) -> None:
+    """Do nothing. Keys can name the account."""
+
+
+@handler("bench.write")
+async def write(job: Job, n: int, account: int, note: str) -> None:
+    """Insert one row in the job's transaction."""
+    async with job.transaction() as conn:
+        await conn.execute(EFFECT, [n])
+
+
+@handler("bench.fail", max_attempts=1)
+async def fail(n: int, account: int, note: str) -> None:
+    """Raise, at the only attempt."""
+    raise ValueError(f"order {n} has no address")
+
+
+@handler("bench.tell")
+async def tell(n: int, account: int, note: str) -> None:
+    """Log one line."""
+    log.info("order %s was sent", n)
 
 
 def _report(word: str) -> None:
@@ -53,6 +80,12 @@ async def steps(job: Job, n: int, note: str) -> None:
     """Steps, one after the other."""
     for number in range(LONG_STEPS if SOCKET in os.environ else STEPS):
         await job.step("step", step, n, number)
+
+
+@handler("bench.step")
+async def one_step(job: Job, n: int, account: int, note: str) -> None:
+    """One step."""
+    await job.step("step", step, n, 0)
 
 
 @handler("bench.wait")

@@ -34,11 +34,15 @@ def written(found: dict[str, Any]) -> str:
 def cpu_s(pid: int) -> float:
     """Processor time of *pid* and of its children that have ended; 0 if there is no such process."""
     words = _stat(pid)
-    return sum(map(int, words[11:15])) * _TICK_S if words else 0.0
+    try:
+        own = time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid() returns; /proc counts whole ticks
+    except OSError:
+        return 0.0
+    return own + sum(map(int, words[13:15])) * _TICK_S if words else 0.0
 
 
 def running_ns(pid: int) -> int:
-    """How long *pid* has been on a processor, by the scheduler's own clock: cpu_s counts whole ticks."""
+    """How long the first thread of *pid* has been on a processor."""
     return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0])
 
 

@@ -103,10 +103,10 @@ class BenchServer:
     def cpu_s(self) -> float:
         """The server's processor time so far, including processes that have ended."""
         while True:  # a process that ends between two readings is in neither
-            own = machine.cpu_s(self.pid)
-            living = sum(map(machine.cpu_s, machine.children(self.pid)))
-            if machine.cpu_s(self.pid) == own:
-                return own + living
+            living = machine.children(self.pid)
+            spent = sum(map(machine.cpu_s, (self.pid, *living)))
+            if machine.children(self.pid) == living:
+                return spent
 
     @property
     def pid(self) -> int:

@@ -21,3 +21,7 @@ class Workload:
 NOTHING: Final = Workload("x" * 100, 0)
 CALLS: Final = Workload(random.Random(0).randbytes(1_000).hex(), 5)
 """Like calls of another service. The server cannot compress this text."""
+
+EFFECTS: Final = "create table effect (n bigint not null)"
+EFFECT: Final = "insert into effect (n) values (%s)"
+"""What a job writes in its transaction."""

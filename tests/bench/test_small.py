@@ -22,6 +22,7 @@ ROOT = Path(__file__).parents[2]
 
 # The bench, its size, and what it promises to show.
 SMALL: dict[str, tuple[str, set[str] | None]] = {
+    "options": ("--jobs 40 --rounds 1 --processes 1", None),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
