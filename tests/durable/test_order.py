@@ -2,7 +2,9 @@
 
 import asyncio
 import threading
+from asyncio import wait_for
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 from psycopg_pool import PoolTimeout
@@ -175,6 +177,95 @@ def test_a_time_limit_that_has_fired_fires_again_however_soon_its_block_ends(sta
         await job.sleep("rest", DAY)
 
     assert stage.play(order).done() == ["refund"]
+
+
+async def in_block(awaitable, seconds):
+    async with asyncio.timeout(seconds):
+        return await awaitable
+
+
+async def until(awaitable, seconds):
+    async with asyncio.timeout_at(asyncio.get_running_loop().time() + seconds):
+        return await awaitable
+
+
+async def rescheduled(awaitable, seconds):
+    async with asyncio.timeout(None) as limit:
+        limit.reschedule(asyncio.get_running_loop().time() + seconds)
+        return await awaitable
+
+
+LIMITS = {
+    "timeout": in_block,
+    "timeout_at": until,
+    "reschedule": rescheduled,
+    "wait_for": lambda awaitable, seconds: asyncio.wait_for(awaitable, seconds),  # noqa: PLW0108
+    "imported by name": lambda awaitable, seconds: wait_for(awaitable, seconds),  # noqa: PLW0108
+    "for a task": lambda awaitable, seconds: asyncio.wait_for(asyncio.create_task(awaitable), seconds),
+    "as a task": lambda awaitable, seconds: asyncio.create_task(asyncio.wait_for(awaitable, seconds)),
+}
+
+
+@pytest.mark.parametrize("limited", LIMITS.values(), ids=LIMITS)
+@pytest.mark.parametrize("later", [-1, 5])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_limit_that_began_without_time_fires_again(stage, limited, later, is_first):
+    async def order(job: Job):
+        if not is_first:
+            await job.step("begin", int)
+        try:
+            await limited(asyncio.sleep(turned(job, 60, 0.01)), turned(job, 0, later))
+            await job.step("ship", stage.do, "ship")
+        except TimeoutError:
+            await job.step("refund", stage.do, "refund")
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["refund"]
+
+
+@pytest.mark.parametrize("limited", LIMITS.values(), ids=LIMITS)
+@pytest.mark.parametrize("inside", ["nothing", "step", "function", "signal"])
+def test_a_deadline_that_was_kept_stays_kept_when_a_later_run_comes_after_it(stage, limited, inside):
+    async def order(job: Job):
+        async def pack():
+            await job.step("pack", int)
+            await job.step("label", int)
+
+        work = {
+            "nothing": lambda: asyncio.sleep(0.01),
+            "step": lambda: job.step("pack", int),
+            "function": pack,
+            "signal": lambda: job.wait_for("paid"),
+        }
+        try:
+            await limited(work[inside](), turned(job, 3600, -1))
+            await job.step("ship", stage.do, "ship")
+        except TimeoutError:
+            await job.step("refund", stage.do, "refund")
+        await job.sleep("rest", DAY)
+
+    assert stage.start(order).signal("paid").finish().done() == ["ship"]
+
+
+@pytest.mark.parametrize("new_in_run", [1, 2])
+def test_wait_for_without_time_begins_nothing_in_any_run(stage, new_in_run):
+    async def order(job: Job):
+        async def charge():
+            stage.do("begun")
+            await job.step("charge", stage.do, "charge")
+
+        if new_in_run == 2:
+            await job.sleep("first", DAY)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(charge(), 0)
+        known = asyncio.get_running_loop().create_future()
+        known.set_result("tell")
+        await job.step("tell", stage.do, await asyncio.wait_for(known, 0))
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["tell"]
+    with mock.patch("asyncio.wait_for") as mocked:
+        assert isinstance(mocked, mock.AsyncMock)
 
 
 def test_a_handler_without_steps_stores_nothing_and_only_a_later_run_reads_once(stage, monkeypatch):

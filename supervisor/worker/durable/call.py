@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Generator, Sequence
-from contextvars import Context
+from contextvars import copy_context
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -160,16 +160,23 @@ class Timer(Call):
     In a durable run it is a wait like any other. It is stored only if it fires, or if the job leaves its worker.
     """
 
-    handle: asyncio.TimerHandle
+    handle: asyncio.Handle
     _source_traceback = None  # asyncio's call_later reads it
 
-    def __init__(self, branch: Branch, due: float, for_s: float, fire: Callable[[], Any], context: Context) -> None:
+    def __init__(self, branch: Branch, for_s: float, fire: Callable[[], Any]) -> None:
         super().__init__(branch, TIMER, "sleep", f"{NO_DIGEST}{for_s:.2g}")
-        self.due = due
+        self.due = self.asked_at + for_s
         self.for_s = for_s
         self.receiver = branch
         self._fire = fire
-        self._context = context
+        self._context = copy_context()
+
+    def set(self, handle: asyncio.Handle) -> None:
+        """Let it run. *handle* is the loop's promise to call `passed`."""
+        self.handle, tree = handle, self.branch.tree
+        tree.timers[self] = None
+        if tree.conductor is not None:
+            tree.conductor.poke()
 
     def count(self) -> None:
         """Take a turn after the branch's latest call. Code between the steps may set more limits in another run."""
@@ -209,6 +216,14 @@ class Timer(Call):
         tree = self.branch.tree
         if tree.timers.pop(self, self) is self and tree.conductor is not None:
             tree.conductor.cancel(self)
+
+
+class NoTime(Timer):
+    """The limit of a `wait_for` that had no time left. Its coroutine has not begun, so later runs have to know it."""
+
+    def __init__(self, branch: Branch, fire: Callable[[], Any]) -> None:
+        super().__init__(branch, 0.0, fire)
+        self.digest = f"{NO_DIGEST}none"
 
 
 class BranchEnd(Call):

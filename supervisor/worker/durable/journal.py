@@ -113,6 +113,13 @@ class Journal:
                 timer.stored, "a time limit has fired before the code was changed, and it is unknown which one"
             )
 
+    def may_have_had_time(self, timer: Call) -> bool:
+        """Whether an earlier run may have come to *timer*, which has no time left, before its time was up."""
+        name = timer.lineage.name
+        if (entry := self._by_origin.get((name, TIMER, timer.turn))) is not None:
+            return entry.origin.digest != timer.digest
+        return self.has_numbered_left or any(name in lineages_of(one.origin.branch) for one in self.to_come())
+
     @property
     def has_numbered_left(self) -> bool:
         """Whether release 0.2.0 has stored steps that this run has not come to."""

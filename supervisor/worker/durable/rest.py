@@ -28,10 +28,12 @@ from typing import Any, Final
 
 from supervisor.worker.durable.branches import Branch, Tree, is_library, lineages_of
 
+TIME_LIMITS: Final = "supervisor.worker.durable.time_limits"
 _LOCKS: Final = "supervisor.worker.durable.locks"
 _MEETINGS: Final = {
     "asyncio.locks": ("",),
     _LOCKS: ("",),
+    TIME_LIMITS: ("",),
     "asyncio.queues": ("",),
     "asyncio.taskgroups": ("",),
     "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),

@@ -19,7 +19,7 @@ from supervisor.worker.durable.earlier import EarlierRuns
 from supervisor.worker.durable.foresight import heads_for_a_step
 from supervisor.worker.durable.locks import watch_locks
 from supervisor.worker.durable.steps import WorkerSteps
-from supervisor.worker.durable.time_limits import watch_time_limits
+from supervisor.worker.durable.time_limits import watch_passed_limits, watch_time_limits
 from supervisor.worker.durable.watch import follow, watch
 
 if TYPE_CHECKING:
@@ -64,6 +64,7 @@ class Root:
         loop = tree.loop = asyncio.get_running_loop()
         tree.loop_thread = threading.get_ident()
         watch(loop)
+        watch_passed_limits()
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
         root.coroutine, running[task] = coroutine, root

@@ -15,7 +15,6 @@ Elsewhere: the branches (branches.py).
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import sys
 import threading
 import time
@@ -30,6 +29,7 @@ from supervisor.model.steps import Waiting, inside_step
 from supervisor.worker.durable.branches import Alarm, Branch, here, is_library, outside_of_steps, running
 from supervisor.worker.durable.call import BranchEnd, Call, Timer
 from supervisor.worker.durable.origin import mark_of
+from supervisor.worker.durable.rest import TIME_LIMITS
 
 T = TypeVar("T")
 
@@ -54,14 +54,18 @@ def watch(loop: asyncio.AbstractEventLoop | None) -> None:
         setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
 
 
-def _by_application(branch: Branch) -> bool:
+def by_application(branch: Branch) -> bool:
     """Whether the application's code has called the wrapper that calls this."""
     frame: FrameType | None = sys._getframe(2)
-    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _BETWEEN:
+    while frame is not None and _is_between(str(frame.f_globals.get("__name__"))):
         frame = frame.f_back
     if frame is None or frame.f_globals is globals():  # the branch itself is a function of such a package
         return branch.own
     return not is_library(frame.f_globals, branch.tree.package)
+
+
+def _is_between(module: str) -> bool:
+    return module.partition(".")[0] in _BETWEEN or module == TIME_LIMITS
 
 
 # ---- tasks
@@ -90,7 +94,7 @@ class _Tasks:
             return self._make(loop, coro, options)
         arguments = _arguments(coro)
         mark = mark_of(arguments) if _in_any_order() else ""
-        branch = parent.tree.spawn(parent, coro, arguments, own=_by_application(parent), mark=mark)
+        branch = parent.tree.spawn(parent, coro, arguments, own=by_application(parent), mark=mark)
         branch.coroutine = coro
         followed: Any = _as_branch(branch, coro)
         followed.__qualname__ = getattr(coro, "__qualname__", "branch")
@@ -214,15 +218,12 @@ class _Timers:
 
     def __call__(self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
         branch = outside_of_steps()
-        if branch is None or not _by_application(branch):
+        if branch is None or not by_application(branch):
             return self._before(when, callback, *args, context=context)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
         if getattr(callback, "__name__", "") in _LIMITS and callback.__module__.startswith("asyncio."):
-            timer = Timer(branch, now + seconds, seconds, partial(callback, *args), contextvars.copy_context())
-            timer.handle = self._before(when, timer.passed, context=context)
-            tree.timers[timer] = None
-            if tree.conductor is not None:
-                tree.conductor.poke()
+            timer = Timer(branch, seconds, partial(callback, *args))
+            timer.set(self._before(when, timer.passed, context=context))
             return timer
         handle = self._before(when, callback, *args, context=context)
         tree.alarms.append(Alarm(now + seconds, handle, getattr(callback, "__name__", "") == _WAKES))
@@ -258,7 +259,7 @@ def _watch_threads() -> None:
         # A plain handler may have an event loop of its own, whose tasks are no branches.
         if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
-        branch = parent.tree.spawn(parent, function, args, own=_by_application(parent))
+        branch = parent.tree.spawn(parent, function, args, own=by_application(parent))
         branch.pool = pool
         work = branch.function = partial(function, *args, **options)
         try:

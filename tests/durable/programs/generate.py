@@ -219,4 +219,5 @@ class _Generator:
         body = self.racer(inner) if after else self.block(inner)
         # In Python 3.11, asyncio.wait_for can swallow the cancellation of a branch that has lost a race.
         wait_for = not place.racing and self.chance(0.4)
-        return self.node("timeout", body, after=after, wait_for=wait_for, bare=self.chance(0.5))
+        passed = after and not self.previous and self.rng.choice([None, None, None, "always", "at first", "later"])
+        return self.node("timeout", body, after=after, passed=passed, wait_for=wait_for, bare=self.chance(0.5))

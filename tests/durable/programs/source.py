@@ -15,6 +15,13 @@ from typing import NamedTuple
 from tests.durable.programs.tree import ALWAYS, Program, raises, walk
 
 _CONCURRENT = ("together", "pool", "task")
+_LIMITS = {
+    None: "{}",
+    "always": "0",
+    "at first": "0 if job.token == 1 else {}",
+    "later": "{} if job.token == 1 else -1",
+}
+"""The seconds of a time limit, by the runs in which its deadline has passed before it begins."""
 
 
 class _At(NamedTuple):
@@ -223,7 +230,7 @@ class _Writer:
                 self.block(cleanup, at._replace(undo=True, x=before))
 
     def timeout_(self, node, at):
-        before, after = f"x{node.number}", node["after"] or "LONG"
+        before, after = f"x{node.number}", _LIMITS[node["passed"]].format(node["after"] or "LONG")
         self.line(f"{before} = {at.x}")
         call = self.branch(node, 0, at) if node["wait_for"] else None
         self.line(f"w.race({at.label(node)})")

@@ -69,6 +69,8 @@ def _hangs_within(block):
 
 
 def _is_defined(node):
+    if node["passed"] and not node["after"]:
+        return False
     if node.kind == "race" or (node.kind == "timeout" and node["after"]):
         ends = node.kind == "timeout" or not all(map(hangs, node.blocks))
         return ends and not raises(*node.blocks) and not any(_hangs_within(block[:-1]) for block in node.blocks)
