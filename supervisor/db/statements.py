@@ -11,7 +11,7 @@ Only these placeholders are replaced:
     {schema}                         the schema's name, quoted
     {schema_literal}, {channel}      the name of the schema, and of its notification channel, as strings
     {parked_at}, {rate_gate}, ...    named values (schema/constants.py)
-    {job_record}, {g.job_record}...  columns of a job (schema/job_columns.py)
+    {g.buried_columns}, ...          columns of a job (schema/job_columns.py)
     {more_record}, {x.more_names}... options of a job (schema/option_lists.py)
 
 Schema names that need quotes are refused. The name is quoted anyway.

@@ -38,7 +38,7 @@ import traceback
 from asyncio import CancelledError
 from dataclasses import dataclass, replace
 from datetime import UTC, timedelta
-from types import TracebackType
+from types import CodeType, TracebackType
 from typing import Final
 
 from supervisor.errors import (
@@ -72,6 +72,10 @@ _MAX_FRAMES: Final = 20
 _MAX_CAUSES: Final = 3
 _MAX_MEMBERS: Final = 3
 _MAX_MEMBER_CHARS: Final = 200
+_MAX_KNOWN_FRAMES: Final = 200
+
+# Each text is kept with its code objects, so that no other code can get the ids in its key.
+_known_frames: dict[tuple[tuple[int, int, int], ...], tuple[str, list[CodeType]]] = {}
 
 
 def _seconds(after: timedelta | float) -> float:
@@ -346,7 +350,22 @@ def _members(word: str, errors: list[BaseException]) -> list[str]:
 
 
 def _frames(trace: TracebackType | None) -> str:
-    """Return the innermost frames as text. If they do not fit, the outermost are dropped first."""
+    """Return the innermost frames as text. Many jobs fail at one place, and to write its text takes long."""
+    codes, lines, last = [], [], trace
+    while last is not None:
+        codes.append(code := last.tb_frame.f_code)
+        lines.append((id(code), last.tb_lasti, last.tb_lineno))
+        last = last.tb_next
+    key = tuple(lines[-_MAX_FRAMES:])
+    if (known := _known_frames.get(key)) is None:
+        if len(_known_frames) >= _MAX_KNOWN_FRAMES:
+            _known_frames.clear()
+        known = _known_frames[key] = _written(trace), codes[-_MAX_FRAMES:]
+    return known[0]
+
+
+def _written(trace: TracebackType | None) -> str:
+    """Write the innermost frames. If they do not fit, the outermost are dropped first."""
     frames = traceback.format_tb(trace, limit=-_MAX_FRAMES)
     # Half of the space is for the message. A frame's source line can be long.
     while len(frames) > 1 and sum(map(len, frames)) > MAX_ERROR_BYTES // 2:

@@ -87,8 +87,10 @@ def test_odd_commands_are_refused_and_read_only_shows_no_button(db: Database, da
 
 
 def test_failures_are_searched_by_text_and_time(db: Database, dashboard: Start) -> None:
-    db.execute("select supervisor.note_failure(1, 's3.copy', 'S3Error: order 4711 is 100% gone', true)")
-    db.execute("select supervisor.note_failure(2, 'mail', 'Timeout: Übertrag ' || repeat('x', 300), false)")
+    db.execute("select supervisor.note_failures('{1}', '{s3.copy}', array['S3Error: order 4711 is 100% gone'], true)")
+    db.execute(
+        "select supervisor.note_failures('{2}', '{mail}', array['Timeout: Übertrag ' || repeat('x', 300)], false)"
+    )
     db.execute("update supervisor.failed_job set at = now() - interval '2 h' where job_id = 2")
     page = dashboard()
     for words, wanted in {

@@ -61,7 +61,9 @@ def test_nothing_of_a_job_stays_in_any_table(db: Database) -> None:
     worker.wait(worker.claim().jobs[0], Wait(MARK, 1, 1, "signal", None, MARK))
     lacking = add(db)
     db.execute("update supervisor.job set last_error = %s where id = %s", [f"Away: {MARK}\nmore", lacking])
-    db.execute("select supervisor.wait_for_need(j, 'mail', true, null) from supervisor.job j where id = %s", [lacking])
+    db.execute(
+        "select supervisor.wait_for_need(id, null, 'mail', true, null) from supervisor.job j where id = %s", [lacking]
+    )
     check_gates(db)
     db.execute("update supervisor.need set error = %s", [f"Away: {MARK}"])
     db.execute("delete from supervisor.gate_note where gate = 7")  # it is the need's, not the job's

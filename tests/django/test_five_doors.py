@@ -40,7 +40,9 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         " values (%s, 'w', 1, 1, 'jobs', 'waiting', %s)",
         [step, [later]],
     )
-    db.execute("select supervisor.wait_for_need(j, 'mail', false, null) from supervisor.job j where id = %s", [step])
+    db.execute(
+        "select supervisor.wait_for_need(id, null, 'mail', false, null) from supervisor.job j where id = %s", [step]
+    )
     found = [
         ("status", "scheduled", later),
         ("status", "waiting", step),

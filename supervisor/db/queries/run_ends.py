@@ -10,6 +10,7 @@ from psycopg import Connection as SyncConnection
 from supervisor.db.arrays import numbers, quoted, texts
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.sessions import SESSION_CLOSED
+from supervisor.db.sending import array
 from supervisor.db.statements import statement
 from supervisor.model.claims import (
     Ack,
@@ -36,8 +37,8 @@ async def settle(
         ids=numbers(item.id for item in settlements),
         claims=numbers(item.token for item in settlements),
         events=quoted(item.outcome.event for item in settlements),
-        errors=texts(item.outcome.error for item in settlements),
-        reasons=texts(item.outcome.need or item.outcome.reason for item in settlements),
+        errors=array(item.outcome.error for item in settlements),
+        reasons=array(item.outcome.need or item.outcome.reason for item in settlements),
         delays_s=numbers(item.outcome.delay for item in settlements),
         bases_s=numbers(item.base_s for item in settlements),
         caps_s=numbers(item.cap_s for item in settlements),

@@ -5,9 +5,9 @@
 A new column needs its name in ADDED, a migration that adds it to these three tables, and the code that uses it. It then
 moves with the job, and the view `jobs` and each page of a job show it. Lists show it if JobRow has it.
 
-The SQL has the lists as placeholders. `{g.job_record}` is the same list with `g.` before each name:
+The SQL has the lists as placeholders. `{g.buried_columns}` is the same list with `g.` before each name:
 
-    {job_record}       all columns; dead_letter keeps them
+    {buried_columns}   the columns that dead_letter copies as they are
     {history_columns}  the columns that history keeps; {job_as_history} computes them from the row `j` of job
     {retried_columns}  the columns that a retry copies back from dead_letter
     {added_columns}    the columns of ADDED, each with a comma before it; they are the last columns of the view
@@ -39,6 +39,8 @@ _NOT_FOR_HISTORY: Final = {"timeout", "started_at"}
 """history has no timeout. The SQL writes started_at itself: the acknowledgement says when the run really began."""
 _NOT_FOR_RETRY: Final = {"run_at", "started_at", "attempts", "crashes", "errors"}
 """A retried job starts with new values in these columns."""
+_NOT_FOR_BURIAL: Final = {"run_at", "started_at", "priority", "attempts", "crashes", "last_error", "errors"}
+"""The end of the last run may change these columns."""
 _AS_HISTORY: Final = {
     "priority": "{schema}.own_priority(j.priority)",
     "payload": "case when p_keep > 1 then j.payload end",
@@ -62,8 +64,8 @@ def placeholder(name: str, row: str | None) -> str | None:
     history = [column for column in record if column not in _NOT_FOR_HISTORY]
     at = f"{row}." if row else ""
     match name:
-        case "job_record":
-            return ", ".join(at + column for column in record)
+        case "buried_columns":
+            return ", ".join(at + column for column in record if column not in _NOT_FOR_BURIAL)
         case "history_columns":
             return ", ".join(at + column for column in history)
         case "retried_columns":

@@ -19,9 +19,12 @@ drop function if exists
     {schema}.cancel_waiting(timestamptz, integer),
     {schema}.fair_name(text, jsonb),
     {schema}.give_turn(bigint, text, integer),
+    {schema}.lacks_alone({schema}.job, text),
     {schema}.named_step(bigint, text, text),
+    {schema}.note_failure(bigint, text, text, boolean),
     {schema}.rate_step(integer, interval),
     {schema}.schedule_job({schema}.schedule),
+    {schema}.wait_for_need({schema}.job, text, boolean, float8),
     {schema}.wake(text, smallint[], timestamptz);
 
 -- These return more columns now, and `create or replace` cannot change the result of a function. Their parameters are

@@ -33,23 +33,19 @@ $fn$;
 create or replace function {schema}.expire_jobs(p_ids bigint[]) returns jsonb
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_id      bigint;
-    v_job     {schema}.job;
-    v_expired jsonb := '[]';
+    v_ids     bigint[];
+    v_expired jsonb;
 begin
-    foreach v_id in array p_ids loop
-        select j.* into v_job from {schema}.job j
-         where j.id = v_id and j.lease is null and j.start_by <= clock_timestamp()
-           for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
-        if found then
-            perform {schema}.move(v_job, 'expired', null, null, null, 0, 0, null, null);
-            v_expired := v_expired || jsonb_build_array(jsonb_build_array(v_job.queue, v_job.kind));
-        else
-            insert into {schema}.gate_note (at, gate, key)
-            select clock_timestamp() + interval '100 ms', {start_gate}, v_id
-             where exists (select from {schema}.job j where j.id = v_id and j.lease is null and j.start_by <= clock_timestamp());
-        end if;
-    end loop;
-    return v_expired;
+    select array_agg(x.id), jsonb_agg(jsonb_build_array(x.queue, x.kind)) into v_ids, v_expired
+      from (select j.id, j.queue, j.kind from {schema}.job j
+             where j.id = any (p_ids) and j.lease is null and j.start_by <= clock_timestamp()
+               for update skip locked) x;  -- a weaker lock is not enough: see 046_gate.sql
+    if v_ids is not null then
+        perform {schema}.move_jobs(v_ids, array_fill('expired'::text, array[cardinality(v_ids)]), null, null, null, null, null, null, null);
+    end if;
+    insert into {schema}.gate_note (at, gate, key)
+    select clock_timestamp() + interval '100 ms', {start_gate}, j.id from {schema}.job j
+     where j.id = any (p_ids) and j.lease is null and j.start_by <= clock_timestamp();
+    return coalesce(v_expired, '[]');
 end
 $fn$;

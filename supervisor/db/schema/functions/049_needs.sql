@@ -15,29 +15,30 @@
 -- A job's own fault   If a job lacks what works for others, that is a failure like any other (lacks_alone).
 
 -- lacks_alone: whether a job lacks a need again although other jobs have succeeded since its last try. Then its
--- failures count as attempts. Internal; called by move.
-create or replace function {schema}.lacks_alone(p_job {schema}.job, p_need text) returns boolean
+-- failures count as attempts. Internal; called by move_jobs.
+create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text) returns boolean
 language plpgsql as $fn$
 begin
-    update {schema}.need_job w set began_at = p_job.started_at, waits = false
+    update {schema}.need_job w set began_at = p_started, waits = false
       from {schema}.need n
-     where w.job_id = p_job.id and w.need = p_need and n.name = p_need and n.state = 'watched'
+     where w.job_id = p_id and w.need = p_need and n.name = p_need and n.state = 'watched'
        and n.ok_at > w.began_at and (n.closed_at is null or n.closed_at < w.began_at);
     return found;
 end
 $fn$;
 
--- wait_for_need: note that a job waits for a need, and have the need checked. Internal; called by move.
+-- wait_for_need: note that a job waits for a need, and have the need checked. Internal; called by move_jobs.
 --
 -- Params   p_tried: whether the job has run and failed; otherwise its worker has held it. p_after_s: the pause that the
 --          provider has asked for; null: not known.
-create or replace function {schema}.wait_for_need(p_job {schema}.job, p_need text, p_tried boolean, p_after_s float8) returns void
+create or replace function {schema}.wait_for_need(p_id bigint, p_started timestamptz, p_need text, p_tried boolean, p_after_s float8)
+returns void
 language plpgsql as $fn$
 declare
     v_now timestamptz := clock_timestamp();
 begin
     insert into {schema}.need_job as w (job_id, need, waits, since, tries, began_at, not_before)
-    values (p_job.id, p_need, true, v_now, p_tried::integer, case when p_tried then p_job.started_at end,
+    values (p_id, p_need, true, v_now, p_tried::integer, case when p_tried then p_started end,
             case when p_after_s > 0 then v_now + make_interval(secs => least(p_after_s, 86400)) end)
         on conflict (job_id) do update
        set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
@@ -45,16 +46,16 @@ begin
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
     insert into {schema}.gate_note (gate, key) values ({need_gate}, p_need);
     -- While other jobs wait, supervisors check the need often anyway.
-    if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_job.id) then
+    if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_id) then
         perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
     end if;
 end
 $fn$;
 
--- hold_jobs: do what move does at the event 'held', for many jobs at once. Internal; called by settle.
+-- hold_jobs: do what move_jobs does at the event 'held', for many jobs at once. Internal; called by settle.
 --
 -- When a need closes, its whole backlog passes through here, and the jobs behind it in the lane wait for that. Jobs with
--- gates, a time to start by, a cancellation or an earlier wait for a need are left to move.
+-- gates, a time to start by, a cancellation or an earlier wait for a need are left to move_jobs.
 -- Params   as in settle.
 -- Returns  the jobs that wait now.
 -- Locks    all jobs of the call, as settle does and in its order.

@@ -11,28 +11,48 @@
 create or replace function {schema}.failure_of(p_error text, out failure text, out type text, out message text, out place text)
 language plpgsql immutable as $fn$
 declare
-    v_line text := left(split_part(p_error, E'\n', 1), 400);
+    v_line   text := left(split_part(p_error, E'\n', 1), 400);
+    v_frames text[] := string_to_array(p_error, E'\n  File "');
+    v_frame  text;
+    v_file   text;
+    v_ours   boolean;
+    v_path   text[];
 begin
-    type := coalesce(substring(v_line from '^([A-Za-z_][A-Za-z0-9_.]{0,99})(?::|$)'), '');
+    -- No regular expression here has a group to capture or a bounded repeat: these would take ten times as long.
+    type := split_part(v_line, ':', 1);
+    if length(type) > 100 or type !~ '^[A-Za-z_][A-Za-z0-9_.]*$' then
+        type := '';
+    end if;
     message := left(regexp_replace(ltrim(substr(v_line, length(type) + 1), ': '), '[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*', '#', 'g'), 200);
-    select left(substring(f.frame[1] from '[^/]*/?[^/]*$') || ' ' || f.frame[2], 200) into place
-      from regexp_matches(p_error, '\n  File "([^"\n]+)", line [0-9]+, in ([^\n]+)', 'g') with ordinality as f (frame, n)
-     order by f.frame[1] ~ '/(site|dist)-packages/|/lib/python3', f.n desc limit 1;
-    place := coalesce(place, '');
-    failure := left(md5(concat_ws(E'\n', type, message, place)), 12);
+    place := '';
+    for i in reverse coalesce(cardinality(v_frames), 0) .. 2 loop
+        v_frame := split_part(v_frames[i], E'\n', 1);
+        v_file := split_part(v_frame, '"', 1);
+        v_ours := v_file not like all ('{%/site-packages/%,%/dist-packages/%,%/lib/python3%}');
+        continue when not v_ours and place <> '' or v_frame !~ '^[^"]+", line [0-9]+, in .';
+        v_path := string_to_array(v_file, '/');
+        v_frame := substr(v_frame, length(v_file) + 1);
+        place := left(array_to_string(v_path[cardinality(v_path) - 1:], '/') || substr(v_frame, strpos(v_frame, ', in ') + 4), 200);
+        exit when v_ours;
+    end loop;
+    failure := left(md5(type || E'\n' || message || E'\n' || place), 12);
 end
 $fn$;
 
--- note_failure: remember the last error of a job that is tried again, or that is dead. Internal.
+-- note_failures: remember the last errors of jobs that are tried again, or that are dead. Internal.
 --
--- Locks    the job's own row. Its caller has locked the job, so this waits for no other job.
+-- Params   arrays of one length, with each job once.
+-- Locks    the jobs' own rows. Its caller has locked the jobs, so this waits for no other job.
 -- Index    failed_job_pkey.
-create or replace function {schema}.note_failure(p_id bigint, p_kind text, p_error text, p_dead boolean) returns void
-language sql as $fn$
+create or replace function {schema}.note_failures(p_ids bigint[], p_kinds text[], p_errors text[], p_dead boolean) returns void
+language plpgsql as $fn$
+begin
     insert into {schema}.failed_job as f (job_id, dead, kind, failure, type, message, place)
-    select p_id, p_dead, p_kind, e.failure, e.type, e.message, e.place from {schema}.failure_of(p_error) e
+    select n.id, p_dead, n.kind, (n.e).failure, (n.e).type, (n.e).message, (n.e).place
+      from (select n.id, n.kind, {schema}.failure_of(n.error) as e from unnest(p_ids, p_kinds, p_errors) as n (id, kind, error) offset 0) n
         on conflict (job_id) do update
        set at = excluded.at, dead = excluded.dead, failure = excluded.failure, type = excluded.type,
            message = excluded.message, place = excluded.place,
-           first_at = case when f.failure = excluded.failure then f.first_at else excluded.first_at end
+           first_at = case when f.failure = excluded.failure then f.first_at else excluded.first_at end;
+end
 $fn$;

@@ -2,7 +2,7 @@
 --
 -- If several entries in a row say that the kind is unknown, or that a need is away, only the last of these is kept.
 -- Otherwise they would push out the reasons of earlier failures.
--- Params   p_entry: an object with "at", "event" and further fields. Events are those of move that had an error (with
+-- Params   p_entry: an object with "at", "event" and further fields. Events are those of move_jobs that had an error (with
 --          "attempt", "claims", "error"), and commands of operators: retried, cancelled (for a running job: it was
 --          asked to stop), rescheduled (with "was", "to"). Commands have "by", the database role.
 create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
@@ -13,187 +13,279 @@ language sql immutable as $fn$
                 else p_errors end || p_entry
 $fn$;
 
--- bury: take a job out of the queue for good, unless an operator retries it. Internal.
+-- bury_jobs: take jobs out of the queue for good, unless an operator retries them. Internal.
 --
--- Params   p_status: dead or cancelled. p_reason: attempts, crashes, payload, cancel, unknown_kind, no_key, operator,
---          parent, expired.
---          The caller has locked the row.
--- Gates    Its keys are freed, and jobs that wait for it are checked (046_gate.sql).
-create or replace function {schema}.bury(p_id bigint, p_status text, p_reason text) returns void
-language plpgsql as $fn$
+-- Only this function adds rows to dead_letter.
+-- Params   arrays of one length, with each job once. p_statuses: dead or cancelled. p_reasons: attempts, crashes,
+--          payload, cancel, unknown_kind, no_key, operator, parent, expired. The caller has locked the rows.
+--          p_attempts, p_crashes: the last counts. p_errors, p_entries: the last error, and its entry for noted. Where
+--          one of these four is null, the job keeps what it has.
+-- Gates    Their keys are freed, and jobs that wait for them are checked (046_gate.sql).
+create or replace function {schema}.bury_jobs(
+    p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
+) returns void
+language plpgsql {pinned_joins} as $fn$
 declare
-    g       {schema}.job;
-    v_since timestamptz;
+    v_buried   bigint[];
+    v_dead     bigint[];
+    v_kinds    text[];    -- of the dead
+    v_errors   text[];    -- of the dead
+    v_cleared  bigint[];  -- cancelled after a failure
+    v_parked   bigint[];
+    v_gated    bigint[];
+    v_statuses text[];    -- of the gated
 begin
-    delete from {schema}.job j where j.id = p_id returning j.* into g;
-    if not found then
-        return;
+    with gone as (
+        delete from {schema}.job j
+         using unnest(p_ids, p_statuses, p_reasons, p_attempts, p_crashes, p_errors, p_entries)
+               as b (id, status, reason, attempts, crashes, error, entry)
+         cross join lateral (select x.ctid as tid from {schema}.job x where x.id = b.id offset 0) p
+         where j.ctid = p.tid
+        returning {j.buried_columns}, j.priority, j.gated, b.status, b.reason,
+                  coalesce(b.attempts, j.attempts) as attempts, coalesce(b.crashes, j.crashes) as crashes,
+                  coalesce(b.error, j.last_error) as last_error,
+                  case when b.entry is null then j.errors else {schema}.noted(j.errors, b.entry) end as errors,
+                  coalesce(case when j.gated then (select x.due_at from {schema}.gated x where x.job_id = j.id and x.gate is not null) end,
+                           j.run_at) as run_at),
+    kept as (
+        insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
+                                          {buried_columns})
+        select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
+               -- It may have waited for a need (049_needs.sql).
+               coalesce(case when g.run_at = {parked_at} then (select w.since from {schema}.need_job w where w.job_id = g.id) end, g.run_at),
+               {g.buried_columns}
+          from gone g)
+    select array_agg(g.id), array_agg(g.id) filter (where g.status = 'dead'), array_agg(g.kind) filter (where g.status = 'dead'),
+           array_agg(coalesce(g.last_error, g.reason)) filter (where g.status = 'dead'),
+           array_agg(g.id) filter (where g.status <> 'dead' and g.last_error is not null),
+           array_agg(g.id) filter (where g.run_at = {parked_at}),
+           array_agg(g.id) filter (where g.gated), array_agg(g.status) filter (where g.gated)
+      into v_buried, v_dead, v_kinds, v_errors, v_cleared, v_parked, v_gated, v_statuses
+      from gone g;
+    if v_parked is not null then
+        delete from {schema}.need_job w where w.job_id = any (v_parked);
     end if;
-    g.priority := {schema}.own_priority(g.priority);
-    if g.gated then
-        g.run_at := coalesce((select x.due_at from {schema}.gated x where x.job_id = g.id and x.gate is not null), g.run_at);
+    if v_dead is not null then
+        perform {schema}.note_failures(v_dead, v_kinds, v_errors, true);
     end if;
-    if g.run_at = {schema}.parked_at() then  -- it may have waited for a need (049_needs.sql)
-        delete from {schema}.need_job w where w.job_id = g.id returning w.since into v_since;
-        g.run_at := coalesce(v_since, g.run_at);
+    if v_cleared is not null then
+        delete from {schema}.failed_job f where f.job_id = any (v_cleared);
     end if;
-    insert into {schema}.dead_letter (status, reason, finished_at, {job_record})
-    values (p_status, p_reason, clock_timestamp(), {g.job_record});
-    if p_status = 'dead' then
-        perform {schema}.note_failure(p_id, g.kind, coalesce(g.last_error, p_reason), true);
-    elsif g.last_error is not null then
-        delete from {schema}.failed_job f where f.job_id = p_id;
+    if v_gated is not null then
+        perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
+        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status) where b.status = 'cancelled';
     end if;
-    if g.gated then
-        perform {schema}.buried(p_id, p_status);
-    end if;
-    if g.gated and p_status = 'cancelled' then
-        perform {schema}.cancel_gathered(p_id);
-    end if;
-    if exists (select from {schema}.job_after l where l.parent = p_id) then
-        perform {schema}.parents_ended(array[p_id]);
+    if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
+        perform {schema}.parents_ended(v_buried);
     end if;
     if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
-        perform {schema}.tell_awaited(array[p_id]);
+        perform {schema}.tell_awaited(v_buried);
     end if;
 end
 $fn$;
 
--- move: end one run of a job, as the event says. Internal.
+-- bury: bury_jobs for one job. Internal.
+create or replace function {schema}.bury(p_id bigint, p_status text, p_reason text) returns void
+language plpgsql as $fn$
+begin
+    perform {schema}.bury_jobs(array[p_id], array[p_status], array[p_reason], null, null, null, null);
+end
+$fn$;
+
+-- move_jobs: end one run of each job, as its event says. Internal.
 --
 -- Only this function decides the new state after a run that did not succeed. Workers and the parents of dead workers
 -- call it by settle, and the sweep calls it too. It follows the table TRANSITIONS in supervisor/model/transitions.py;
 -- a test compares the two. hold_jobs (049_needs.sql) is a faster form of one event.
 --
--- Params   p_job: the row. The caller has locked it and has checked that it may change it.
---          p_event: one of RUN_ENDS there, but not done. A queued job can only expire.
---          p_error: a text that is stored with the job. p_reason: why it is dead, or the name of the need that it lacks.
---          p_delay_s: a given delay, or null. A job that waits is due after it at the latest.
---          p_base_s, p_cap_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is put back.
+-- Params   arrays with one job per position, and each job once; a shorter array is filled with null.
+--          p_ids: the caller has locked the rows and has checked that it may change them.
+--          p_events: of RUN_ENDS there, but not done. A queued job can only expire.
+--          p_errors: texts that are stored with the jobs. p_reasons: why a job is dead, or the name of the need that it
+--          lacks. p_delays_s: a given delay, or null. A job that waits is due after it at the latest.
+--          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is put back.
 --          p_front: the new place of a job that goes back without a charge. null: it keeps its place, or goes to the
 --          published mark of its lane if that is later, since claims read from there.
+-- Returns  each job with its new status.
+-- Order    What may cancel other jobs comes last, because these may be in this call too.
+-- Index    job_pkey.
+create or replace function {schema}.move_jobs(
+    p_ids bigint[], p_events text[], p_errors text[], p_reasons text[], p_delays_s float8[], p_bases_s float8[], p_caps_s float8[],
+    p_limit_s float8, p_front timestamptz
+) returns table (id bigint, status text)
+language plpgsql {pinned_joins} as $fn$
+#variable_conflict use_column
+declare
+    v_now      timestamptz := clock_timestamp();
+    r          record;
+    v_over     bigint[];  -- dead or cancelled, with
+    v_statuses text[];
+    v_reasons  text[];
+    v_attempts integer[];
+    v_crashes  integer[];
+    v_errors   text[];
+    v_entries  jsonb[];
+    v_failed   bigint[];  -- to be tried again, with
+    v_kinds    text[];
+    v_failures text[];
+    v_waiting  bigint[];
+begin
+    if not p_events <@ array[{run_ends}] then
+        raise exception 'unknown event %', (select quote_nullable(min(e)) from unnest(p_events) e where e not in ({run_ends}))
+            using errcode = '22023';
+    end if;
+    for r in
+        with reported as materialized (
+            select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
+                   j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
+                   m.event, m.reason, m.delay_s, m.base_s, m.cap_s,
+                   case when m.event = 'expired'
+                        then format('expired: it had to start by %s UTC', to_char(j.start_by at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
+                        else left(m.error, 10000) end as error,
+                   j.attempts - (j.lease is not null)::integer as uncharged,
+                   -- The job allows no crash, and its worker died while it ran. After a finished step, the event is 'interrupted'.
+                   j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
+                   case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason) else false end as alone
+              from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
+                   as m (id, event, error, reason, delay_s, base_s, cap_s)
+             cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j),
+        counted as (
+            select x.*, case when x.alone then 'failed' else x.event end as ends,
+                   case when x.alone or x.event in ('failed', 'dead') then x.attempts
+                        when x.event <> 'waiting' then x.uncharged
+                        -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far,
+                        -- for ever.
+                        when exists (select from {schema}.step s
+                                      where s.job_id = x.id and s.state = 'begun' and s.failures > 0 and s.until is not null
+                                        and s.origin is not null and s.seen is null offset 0) then x.uncharged
+                        else 0 end as new_attempts,  -- it got that far, so failures are counted anew
+                   case when x.event = 'waiting' then 0
+                        when x.event = 'crashed' or x.last then x.crashes + 1
+                        else x.crashes end as new_crashes,
+                   -- A released job did not run, so this says nothing about its kind. After any other event a handler has run it.
+                   case when x.event = 'unknown' then coalesce(x.unknown_since, v_now)
+                        when x.event in ('released', 'held') then x.unknown_since end as since
+              from reported x offset 0),
+        judged as materialized (
+            select x.*,
+                   case when x.cancel_at is not null then 'operator'
+                        when x.ends = 'expired' then 'expired'
+                        when x.ends = 'dead' then coalesce(x.reason, 'cancel')
+                        when x.ends = 'failed' and x.attempts >= x.max_attempts then 'attempts'
+                        when x.ends = 'crashed' and x.new_crashes >= x.max_crashes or x.last then 'crashes'
+                        when x.ends = 'unknown' and v_now - x.since > make_interval(secs => p_limit_s)
+                        then case when x.reason = 'no_key' then x.reason else 'unknown_kind' end end as over,
+                   case when x.error is not null
+                        then jsonb_build_object('at', v_now, 'event', x.ends, 'attempt', x.attempts, 'claims', x.claims,
+                                                'error', left(x.error, 2000)) end as entry
+              from counted x),
+        queued as (
+            update {schema}.job j
+               set lease = null,
+                   started_at = null,
+                   attempts = x.new_attempts,
+                   crashes = x.new_crashes,
+                   -- A suspect waits in a lane of its own. If its worker survives the run, the job is no longer a suspect. If
+                   -- the run never started, nothing changes.
+                   priority = case when x.ends = 'suspect' then {schema}.own_priority(j.priority) + {suspects}
+                                   when x.ends in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable') then {schema}.own_priority(j.priority)
+                                   else j.priority end,
+                   suspect = x.ends = 'suspect'
+                             or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
+                   unknown_since = x.since,
+                   -- Only the first start has to be in time.
+                   start_by = case when x.ends in ('released', 'unknown', 'held') then j.start_by end,
+                   run_at = case
+                       when x.ends in ('released', 'interrupted', 'suspect') then coalesce(p_front, (
+                           select l.mark_at + interval '1 microsecond' from {schema}.lane l
+                            where l.queue = x.queue and l.priority = x.priority and (l.mark_at, l.mark_id) > (x.run_at, x.id)
+                           ), j.run_at)
+                       when x.ends in ('unavailable', 'held') then {parked_at}
+                       when x.ends = 'waiting' then greatest(v_now, least({schema}.waits_until(x.id), v_now + make_interval(secs => x.delay_s)))
+                       -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
+                       when x.delay_s is not null and not x.alone then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
+                       when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
+                       when x.ends = 'crashed' then v_now + {schema}.backoff(x.new_crashes, x.base_s, x.cap_s)
+                       -- Workers that know the kind can take it later. The pauses grow, so that many such jobs cost little.
+                       else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - x.since))) * {jitter}) end,
+                   last_error = coalesce(x.error, j.last_error),
+                   errors = case when x.error is null then j.errors else {schema}.noted(j.errors, x.entry) end
+              from judged x
+             where j.ctid = x.tid and x.over is null
+            returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
+                      j.attempts, j.crashes, null::jsonb as entry)
+        select * from queued
+        union all
+        select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
+               x.new_attempts, x.new_crashes, x.entry
+          from judged x where x.over is not null
+    loop
+        id := r.id;
+        if r.gated then
+            perform {schema}.run_started(r.id, r.started_at);
+        end if;
+        if r.over is not null then
+            status := case when r.over in ('operator', 'expired') then 'cancelled' else 'dead' end;
+            v_over := v_over || id;
+            v_statuses := v_statuses || status;
+            v_reasons := v_reasons || r.over;
+            v_attempts := v_attempts || r.attempts;
+            v_crashes := v_crashes || r.crashes;
+            v_errors := v_errors || r.error;
+            v_entries := array_append(v_entries, r.entry);
+            return next;
+            continue;
+        end if;
+        if r.fair_key is not null and r.run_at > v_now then
+            perform {schema}.take_turns(array[r.id]);
+        end if;
+        if r.ends in ('failed', 'crashed') and r.error is not null then
+            v_failed := v_failed || id;
+            v_kinds := v_kinds || r.kind;
+            v_failures := v_failures || r.error;
+        end if;
+        if r.gated then
+            perform {schema}.go_back(r.id, r.run_at, r.ends not in ('released', 'interrupted', 'suspect'));
+        end if;
+        if r.ends = 'waiting' then
+            v_waiting := v_waiting || id;
+        elsif r.ends in ('unavailable', 'held') then
+            perform {schema}.wait_for_need(r.id, r.started_at, r.reason, r.ends = 'unavailable', r.delay_s);
+        end if;
+        if r.start_by is not null then
+            insert into {schema}.gate_note (at, gate, key)
+            values (greatest(clock_timestamp(), r.start_by) + interval '1 second', {start_gate}, r.id);
+        end if;
+        status := 'queued';
+        return next;
+    end loop;
+    if v_failed is not null then
+        perform {schema}.note_failures(v_failed, v_kinds, v_failures, false);
+    end if;
+    if v_over is not null then
+        perform {schema}.bury_jobs(v_over, v_statuses, v_reasons, v_attempts, v_crashes, v_errors, v_entries);
+    end if;
+    if v_waiting is not null then
+        perform {schema}.drop_given_up(v_waiting);
+    end if;
+end
+$fn$;
+
+-- move: move_jobs for one job. Internal.
+--
 -- Returns  the new status.
 create or replace function {schema}.move(p_job {schema}.job, p_event text, p_error text, p_reason text, p_delay_s float8,
                                          p_base_s float8, p_cap_s float8, p_limit_s float8, p_front timestamptz) returns text
 language plpgsql as $fn$
-declare
-    v_now      timestamptz := clock_timestamp();
-    -- The job allows no crash, and its worker died while it ran. After a finished step, the event is 'interrupted'.
-    v_last     boolean := p_job.max_crashes = 0 and (p_event = 'suspect' or p_event = 'interrupted' and p_reason = 'progress');
-    v_attempts integer := case when p_event = 'waiting' then 0  -- it got that far, so failures are counted anew
-                               when p_event in ('failed', 'dead') then p_job.attempts
-                               else p_job.attempts - (p_job.lease is not null)::integer end;
-    v_crashes  integer := case when p_event = 'waiting' then 0
-                               when p_event = 'crashed' or v_last then p_job.crashes + 1
-                               else p_job.crashes end;
-    -- A released job did not run, so this says nothing about its kind. After any other event a handler has run it.
-    v_since    timestamptz := case when p_event = 'unknown' then coalesce(p_job.unknown_since, v_now)
-                                   when p_event in ('released', 'held') then p_job.unknown_since end;
-    v_dead     text;
-    v_run_at   timestamptz;
 begin
-    if p_event not in ({run_ends}) then
-        raise exception 'unknown event %', quote_literal(p_event) using errcode = '22023';
-    end if;
-    -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far, for ever.
-    if p_event = 'waiting' then
-        if exists (select from {schema}.step s
-                    where s.job_id = p_job.id and s.state = 'begun' and s.failures > 0 and s.until is not null
-                      and s.origin is not null and s.seen is null) then
-            v_attempts := p_job.attempts - (p_job.lease is not null)::integer;
-        end if;
-    end if;
-    if p_event = 'unavailable' and {schema}.lacks_alone(p_job, p_reason) then
-        p_event := 'failed';
-        v_attempts := p_job.attempts;
-        p_delay_s := null;
-    end if;
-    if p_event = 'expired' then
-        p_error := format('expired: it had to start by %s UTC', to_char(p_job.start_by at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'));
-    end if;
-    if p_job.cancel_at is not null then
-        v_dead := 'operator';
-    elsif p_event = 'expired' then
-        v_dead := 'expired';
-    elsif p_event = 'dead' then
-        v_dead := coalesce(p_reason, 'cancel');
-    elsif p_event = 'failed' and p_job.attempts >= p_job.max_attempts then
-        v_dead := 'attempts';
-    elsif p_event = 'crashed' and v_crashes >= p_job.max_crashes or v_last then
-        v_dead := 'crashes';
-    elsif p_event = 'unknown' and v_now - v_since > make_interval(secs => p_limit_s) then
-        v_dead := case when p_reason = 'no_key' then p_reason else 'unknown_kind' end;
-    end if;
-    v_run_at := case
-        when p_event in ('released', 'interrupted', 'suspect') then coalesce(p_front, (
-            select l.mark_at + interval '1 microsecond' from {schema}.lane l
-             where l.queue = p_job.queue and l.priority = p_job.priority and (l.mark_at, l.mark_id) > (p_job.run_at, p_job.id)
-            ), p_job.run_at)
-        when p_event in ('unavailable', 'held') then {schema}.parked_at()
-        when p_event = 'waiting' then greatest(v_now, least({schema}.waits_until(p_job.id), v_now + make_interval(secs => p_delay_s)))
-        -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
-        when p_delay_s is not null then v_now + make_interval(secs => least(greatest(p_delay_s, 0), 315360000))
-        when p_event = 'failed' then v_now + {schema}.backoff(p_job.attempts, p_base_s, p_cap_s)
-        when p_event = 'crashed' then v_now + {schema}.backoff(v_crashes, p_base_s, p_cap_s)
-        -- Workers that know the kind can take it later. The pauses grow, so that many such jobs cost little.
-        else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - v_since))) * {jitter})
-    end;
-    update {schema}.job j
-       set lease = null,
-           started_at = null,
-           attempts = v_attempts,
-           crashes = v_crashes,
-           -- A suspect waits in a lane of its own. If its worker survives the run, the job is no longer a suspect. If
-           -- the run never started, nothing changes.
-           priority = case when p_event = 'suspect' then {schema}.own_priority(p_job.priority) + {suspects}
-                           when p_event in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable') then {schema}.own_priority(p_job.priority)
-                           else p_job.priority end,
-           suspect = p_event = 'suspect'
-                     or p_job.priority > {suspects} / 2 and p_event not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
-           unknown_since = v_since,
-           -- Only the first start has to be in time.
-           start_by = case when p_event in ('released', 'unknown', 'held') then p_job.start_by end,
-           run_at = case when v_dead is null then v_run_at else p_job.run_at end,
-           last_error = case when p_error is null then p_job.last_error else left(p_error, 10000) end,
-           errors = case when p_error is null then p_job.errors
-                         else {schema}.noted(p_job.errors, jsonb_build_object(
-                                  'at', v_now, 'event', p_event, 'attempt', p_job.attempts, 'claims', p_job.claims,
-                                  'error', left(p_error, 2000)))
-                    end
-     where j.id = p_job.id;
-    if p_job.gated then
-        perform {schema}.run_started(p_job.id, p_job.started_at);
-    end if;
-    if v_dead is null then
-        if p_job.fair_key is not null and v_run_at > v_now then
-            perform {schema}.take_turns(array[p_job.id]);
-        end if;
-        if p_event in ('failed', 'crashed') and p_error is not null then
-            perform {schema}.note_failure(p_job.id, p_job.kind, p_error, false);
-        end if;
-        if p_job.gated then
-            perform {schema}.go_back(p_job.id, v_run_at, p_event not in ('released', 'interrupted', 'suspect'));
-        end if;
-        if p_event = 'waiting' then
-            perform {schema}.drop_given_up(array[p_job.id]);
-        end if;
-        if p_event in ('unavailable', 'held') then
-            perform {schema}.wait_for_need(p_job, p_reason, p_event = 'unavailable', p_delay_s);
-        end if;
-        if p_job.start_by is not null and p_event in ('released', 'unknown', 'held') then
-            insert into {schema}.gate_note (at, gate, key)
-            values (greatest(clock_timestamp(), p_job.start_by) + interval '1 second', {start_gate}, p_job.id);
-        end if;
-        return 'queued';
-    end if;
-    perform {schema}.bury(p_job.id, case when v_dead in ('operator', 'expired') then 'cancelled' else 'dead' end, v_dead);
-    return case when v_dead in ('operator', 'expired') then 'cancelled' else 'dead' end;
+    return (select m.status from {schema}.move_jobs(array[p_job.id], array[p_event], array[p_error], array[p_reason], array[p_delay_s],
+                                                    array[p_base_s], array[p_cap_s], p_limit_s, p_front) m);
 end
 $fn$;
 
 -- settle: end runs that did not succeed, release jobs that never started, and recover the jobs of a dead worker.
 --
--- Moves    running -> queued, dead, cancelled or done, by the event at each position (see move). The event 'done'
+-- Moves    running -> queued, dead, cancelled or done, by the event at each position (see move_jobs). The event 'done'
 --          acknowledges a run that had returned when its worker died.
 -- Params   arrays of one length: ids, claims (tokens), events, errors, reasons, delays_s, bases_s, caps_s. p_keep: as
 --          in work. p_limit_s: the limit for unknown kinds.
@@ -210,12 +302,16 @@ create or replace function {schema}.settle(
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    r      record;
-    v_job  {schema}.job;
-    v_lane smallint;
-    v_place timestamptz;
-    v_back jsonb := '[]';
-    v_held bigint[] := '{}';
+    v_held    bigint[] := '{}';
+    v_done    bigint[];
+    v_gated   bigint[];
+    v_started timestamptz[];
+    v_ends    record;
+    v_queued  bigint[];
+    r         record;
+    v_queues  text[];  -- of the jobs that are due again, with
+    v_lanes   smallint[];
+    v_places  timestamptz[];
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'settle needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -224,51 +320,73 @@ begin
         v_held := array(select {schema}.hold_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
         return query select unnest(v_held), 'queued', null::float8;
     end if;
-    for r in
-        select * from unnest(p_ids, p_claims, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
-                   as m (id, claims, event, error, reason, delay_s, base_s, cap_s)
-         where m.id <> all (v_held)
-         order by m.id
-    loop
-        select j.* into v_job from {schema}.job j
-         where j.id = r.id and j.lease = p_session and j.claims = r.claims
-           for update;
-        continue when not found;
-        id := r.id;
-        due_in_s := null;
-        if r.event = 'done' then
-            with gone as (delete from {schema}.job j where j.id = r.id returning {job_as_history}, j.started_at)
+    select array_agg(m.id) filter (where m.done) as done, array_agg(m.id) filter (where not m.done) as ids,
+           array_agg(m.event) filter (where not m.done) as events, array_agg(m.error) filter (where not m.done) as errors,
+           array_agg(m.reason) filter (where not m.done) as reasons, array_agg(m.delay_s) filter (where not m.done) as delays_s,
+           array_agg(m.base_s) filter (where not m.done) as bases_s, array_agg(m.cap_s) filter (where not m.done) as caps_s
+      into v_ends
+      from (select distinct on (m.id, m.claims) m.*, m.event = 'done' as done
+              from unnest(p_ids, p_claims, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s) with ordinality
+                   as m (id, claims, event, error, reason, delay_s, base_s, cap_s, place)
+             order by m.id, m.claims, m.place) m
+     cross join lateral (select from {schema}.job j where j.id = m.id and j.lease = p_session and j.claims = m.claims for update) locked;
+    v_done := v_ends.done;
+    if v_done is not null then
+        with gone as (delete from {schema}.job j where j.id = any (v_done) returning {job_as_history}, j.gated, j.started_at),
+        kept as (
             insert into {schema}.history (finished_at, started_at, {history_columns})
-            select clock_timestamp(), g.started_at, {g.history_columns}
-              from gone g where p_keep > 0;
-            if v_job.gated then
-                perform {schema}.run_ended(array[r.id], array[v_job.started_at], false);
-            end if;
-            if exists (select from {schema}.job_after l where l.parent = r.id) then
-                perform {schema}.parents_ended(array[r.id]);
-            end if;
-            if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
-                perform {schema}.tell_awaited(array[r.id]);
-            end if;
-            status := 'done';
+            select clock_timestamp(), g.started_at, {g.history_columns} from gone g where p_keep > 0)
+        select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
+          into v_gated, v_started from gone g;
+        if v_gated is not null then
+            perform {schema}.run_ended(v_gated, v_started, false);
+        end if;
+        if exists (select from {schema}.job_after l where l.parent = any (v_done)) then
+            perform {schema}.parents_ended(v_done);
+        end if;
+        if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
+            perform {schema}.tell_awaited(v_done);
+        end if;
+        return query select unnest(v_done), 'done', null::float8;
+    end if;
+    if v_ends.ids is null then
+        return;
+    end if;
+    for id, status in
+        select m.id, m.status
+          from {schema}.move_jobs(v_ends.ids, v_ends.events, v_ends.errors, v_ends.reasons, v_ends.delays_s, v_ends.bases_s,
+                                  v_ends.caps_s, p_limit_s, null) m
+    loop
+        if status = 'queued' then
+            v_queued := v_queued || id;
         else
-            status := {schema}.move(v_job, r.event, r.error, r.reason, r.delay_s, r.base_s, r.cap_s, p_limit_s, null);
-            if status = 'queued' then
-                select extract(epoch from nullif(coalesce(
-                           (select g.due_at from {schema}.gated g where v_job.gated and g.job_id = r.id and g.gate is not null),
-                           j.run_at), {schema}.parked_at()) - clock_timestamp()), j.priority, j.run_at
-                  into due_in_s, v_lane, v_place
-                  from {schema}.job j where j.id = r.id;
-                if due_in_s <= 0 then
-                    v_back := v_back || jsonb_build_object('queue', v_job.queue, 'priority', v_lane, 'at', v_place);
-                end if;
-            end if;
+            return next;
+        end if;
+    end loop;
+    if v_queued is null then
+        return;
+    end if;
+    status := 'queued';
+    for r in
+        select q.id, j.queue, j.priority, j.run_at,
+               case when j.gated then (select g.due_at from {schema}.gated g where g.job_id = q.id and g.gate is not null) end as due_at
+          from unnest(v_queued) as q (id)
+          left join lateral (select x.queue, x.priority, x.run_at, x.gated from {schema}.job x where x.id = q.id offset 0) j on true
+    loop
+        id := r.id;
+        due_in_s := extract(epoch from nullif(coalesce(r.due_at, r.run_at), {parked_at}) - clock_timestamp());
+        if due_in_s <= 0 then
+            v_queues := v_queues || r.queue;
+            v_lanes := v_lanes || r.priority;
+            v_places := v_places || r.run_at;
         end if;
         return next;
     end loop;
-    -- Released jobs may stand before the marks of other workers. The wake-up says how far these have to go back.
-    perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
-       from jsonb_to_recordset(v_back) as b (queue text, priority smallint, at timestamptz)
-      group by b.queue;
+    if v_queues is not null then
+        -- Released jobs may stand before the marks of other workers. The wake-up says how far these have to go back.
+        perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
+           from unnest(v_queues, v_lanes, v_places) as b (queue, priority, at)
+          group by b.queue;
+    end if;
 end
 $fn$;
