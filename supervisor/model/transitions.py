@@ -11,8 +11,8 @@ Always true: TRANSITIONS holds every change of a status. An event that is not al
 both. Attempts count failures of the handler, and crashes count deaths of its process. No event adds to both. A job with
 a run_at in the future is `queued`: there is no status "scheduled".
 
-Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settle.sql; the tests compare the two); how the
-end of a handler becomes an event (model/outcome.py); how long a job waits for its retry (model/backoff.py).
+Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settle.sql; the tests compare the two);
+how the end of a handler becomes an event (model/outcome.py); how long a job waits for its retry (model/backoff.py).
 """
 
 from __future__ import annotations

@@ -57,7 +57,8 @@ def running(db: Database, worker: Holder, rng: random.Random) -> list[Held]:
     held = worker.claim(JOBS).jobs
     assert len(held) == JOBS
     db.execute(
-        "insert into supervisor.need (name, state, since, stage_at, ok_at) values ('mail', 'watched', now(), now(), now())"
+        "insert into supervisor.need (name, state, since, stage_at, ok_at)"
+        " values ('mail', 'watched', now(), now(), now())"
     )
     for job in held:
         for change in CHANGES:

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import traceback
 from datetime import timedelta
 from typing import Any
 
@@ -158,3 +159,17 @@ def test_a_message_cut_inside_a_character_stays_text() -> None:
     text = str(Outcome.failed(ValueError("é" * 100_000)).error)
     assert text.startswith("ValueError: éé")
     assert "100000 characters" in text
+
+
+def test_each_error_has_its_own_message_and_frames_however_often_a_place_has_failed() -> None:
+    def fail(number: int) -> float:
+        if number % 3 == 0:
+            raise ValueError(f"order {number}")
+        return 1 / (number % 3 - 1) + 1 / (number % 3 - 2)
+
+    for number in range(6):
+        with pytest.raises((ValueError, ZeroDivisionError)) as raised:
+            fail(number)
+        text = Outcome.failed(raised.value).error or ""
+        assert text.partition("\n")[0].endswith(str(raised.value))
+        assert text.endswith("".join(traceback.format_tb(raised.tb)).rstrip())

@@ -62,14 +62,11 @@ set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_job  {schema}.job;
     v_kill timestamptz;
-    v_queued bigint[];
-    v_seen   bigint[] := '{}';
+    v_over bigint[];
 begin
     if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
         raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
     end if;
-    v_queued := array(select j.id from {schema}.job j where j.id = any (p_ids) and j.lease is null
-                       order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id for update);
     for v_job in
         select j.* from {schema}.job j where j.id = any (p_ids)
          order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
@@ -88,7 +85,7 @@ begin
              where j.id = v_job.id;
         end if;
         if v_job.lease is null then
-            perform {schema}.bury(v_job.id, 'cancelled', 'operator');
+            v_over := v_over || v_job.id;
             what := 'cancelled';
         else
             -- Sent even if no supervisor waits for wake-ups: the supervisor that runs the job may be busy, and must
@@ -98,11 +95,12 @@ begin
                 'kill', extract(epoch from v_kill - clock_timestamp())))::text);
             what := 'asked';
         end if;
-        v_seen := v_seen || v_job.id;
         return next;
     end loop;
-    -- These were cancelled with the job that gathers them, before the loop came to them.
-    return query select q.id, 'cancelled' from (select unnest(v_queued) except select unnest(v_seen)) as q (id) order by 1;
+    if v_over is not null then
+        perform {schema}.bury_jobs(v_over, array_fill('cancelled'::text, array[cardinality(v_over)]),
+                                   array_fill('operator'::text, array[cardinality(v_over)]), null, null, null, null);
+    end if;
 end
 $fn$;
 
