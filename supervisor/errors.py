@@ -14,7 +14,9 @@ payload, because errors end up in logs, in the database and on screens.
       PayloadInvalid                    no worker can run the job
       InvalidResult                     the handler returned a value that cannot be stored
       InvalidStep                       a step cannot be run as it is written, or its stored value does not fit
-      SignalTimeout, JobsFailed         what a job has waited for did not come, or has failed
+      SignalTimeout, MessageTimeout,
+      JobsFailed                        what a job has waited for did not come, or has failed
+      MessageRefused                    the job takes no message; nothing was sent
       IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
       NotExactlyOnce                    a write was refused, because it would not commit with the end of its job
       JobUnknown, ResultGone, JobFailed,
@@ -241,6 +243,43 @@ class SignalTimeout(SupervisorError, TimeoutError):
 
     def __str__(self) -> str:
         return f"no signal {self.name!r} came in time: send it and retry the job, or catch SignalTimeout in the handler"
+
+
+class MessageTimeout(SupervisorError, TimeoutError):
+    """A job has waited for a message, and none came in time. If the handler does not catch this, the job is dead.
+
+    Attributes:
+        topic: What the job has asked for.
+    """
+
+    def __init__(self, topic: str) -> None:
+        super().__init__(topic)
+        self.topic = topic
+
+    def __str__(self) -> str:
+        remedy = "retry the job and send one, or catch MessageTimeout in the handler"
+        return f"no message of the topic {self.topic!r} came in time: {remedy}"
+
+
+class MessageRefused(SupervisorError):
+    """A message was not sent, because its job could not receive it.
+
+    Attributes:
+        reason: The job is done, dead, cancelled or unknown; or full: *most* messages wait for it already.
+    """
+
+    def __init__(self, job_id: int, reason: str, most: int) -> None:
+        super().__init__(job_id, reason, most)
+        self.job_id = job_id
+        self.reason = reason
+        self.most = most
+
+    def __str__(self) -> str:
+        if self.reason == "full":
+            remedy = "send more when it has caught up"
+            return f"job {self.job_id} has {self.most} messages that it has not received, the most: {remedy}"
+        remedy = "; retry it first" if self.reason in ("dead", "cancelled") else ""
+        return f"job {self.job_id} is {self.reason}: only a queued or running job takes messages{remedy}"
 
 
 class FailedJob(NamedTuple):

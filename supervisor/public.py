@@ -10,6 +10,7 @@ from supervisor.attached import supervisor_service
 from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.client.forecasts import Forecast, forecast
 from supervisor.client.inbox import inbox
+from supervisor.client.messages import send
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import signal
@@ -70,6 +71,7 @@ __all__ = [
     "reschedule_jobs",
     "result_of",
     "retry_jobs",
+    "send",
     "signal",
     "supervisor_service",
 ]

@@ -25,7 +25,7 @@ from supervisor.adapters.base import check_statement, statement_check
 from supervisor.adapters.writes import text_of, writes
 from supervisor.errors import InvalidStep
 
-_OUR_WRITES: Final = re.compile(r"\.(enqueue|publish|signal)\w*\(")
+_OUR_WRITES: Final = re.compile(r"\.(enqueue|publish|signal|try_send|send)\w*\(")
 _REASON: Final = (
     "its function writes in a transaction that began before the step (job_atomic, job_session, job.transaction or "
     "atomic). A rollback would undo the writes, but not the step. Use job.step_transaction, or move the step out of "

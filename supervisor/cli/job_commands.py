@@ -31,6 +31,7 @@ _AFTER_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
     "signal": ", but still waits for its signal",
+    "message": ", but still waits for a message",
     "jobs": ", but still waits for its jobs",
     "need": ", but still waits while its need is closed",
 }
@@ -168,7 +169,7 @@ class _RescheduleForm(CommandForm):
         if asleep := sum(moved.waited_for == "sleep" for moved in every):
             out.print(f"{count(asleep)} of them sleep, and wake up then")
         if waiting := sum(moved.waits_on for moved in every):
-            out.print(f"{count(waiting)} of them go on only if their signal, their jobs or their need is there by then")
+            out.print(f"{count(waiting)} of them go on only if their signal, message, jobs or need is there by then")
 
 
 class _ReleaseOrderForm(CommandForm):

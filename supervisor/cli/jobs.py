@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from supervisor.cli.error_report import CommandFailed
     from supervisor.control.story import HandlerStep
     from supervisor.db.queries.gates import JobGate
+    from supervisor.db.queries.messages import Mailbox
     from supervisor.model.forecast import Forecast
 
 
@@ -108,6 +109,7 @@ def show(
     from supervisor.control.story import steps_of
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
+    from supervisor.db.queries import messages as messages_sql
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import operator as operator_sql
 
@@ -115,9 +117,9 @@ def show(
     with connection(settings) as conn:
         row = operator_sql.show_job(conn, settings.schema_, job_id)
         gate = None if row is None else gates_sql.of_job(conn, settings.schema_, job_id)
-        steps = operator_sql.job_steps(
-            conn, settings.schema_, job_id, chars=None if as_json or decrypt else _MOST_OF_VALUE
-        )
+        chars = None if as_json or decrypt else _MOST_OF_VALUE
+        steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=chars)
+        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=chars)
         living = row is not None and row["status"] in ("queued", "running")
         will_run = forecast_sql.forecast_of(conn, settings.schema_, job_id) if living else None
         need = needs_sql.of_job(conn, settings.schema_, job_id) if living else None
@@ -125,15 +127,18 @@ def show(
         raise no_such_job(job_id, settings.schema_)
     row["need"] = need
     if decrypt:
-        _decrypt(row, steps)
+        _decrypt(row, steps, mailbox)
     if as_json:
         outlook = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
-        output.print_json({**row, **outlook, "steps": [_document(step) for step in steps]})
+        messages = {"messages": [_document(one._asdict()) for one in mailbox.first], "messages_all": mailbox.total}
+        output.print_json({**row, **outlook, "steps": [_document(step) for step in steps], **messages})
         return
     _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run)
+    if mailbox.total:
+        output.console().print(_messages(mailbox))
 
 
-def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]]) -> None:
+def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox) -> None:
     """Decrypt the values of a job. Raises CannotDecrypt."""
     import json
 
@@ -144,10 +149,11 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]]) -> None:
             row[name] = json.loads(open_(json.dumps(row[name])))
     for step in steps:
         step["value"] = None if step["value"] is None else open_(step["value"])
+    mailbox.first[:] = [one._replace(value=open_(one.value)) for one in mailbox.first]
 
 
 def _document(step: dict[str, Any]) -> dict[str, Any]:
-    """A step as JSON data, with its value as such."""
+    """A step or a message as JSON data, with its value as such."""
     from supervisor.db.queries.operator import read_json
 
     left_out = ("cut", "jobs_all", "failed", "steps_all")
@@ -170,6 +176,19 @@ def _steps(steps: list[HandlerStep]) -> Table:
             str(step.failures or ""),
             output.cell(f"for {step.line}" if step.waits else step.line),
         )
+    return table
+
+
+def _messages(mailbox: Mailbox) -> Table:
+    """The messages that a job has not received."""
+    from supervisor.cli import output
+
+    some = f"the first {len(mailbox.first)} of " if mailbox.total > len(mailbox.first) else ""
+    title = f"Messages not received: {some}{output.count(mailbox.total)}"
+    table = output.table(title, ("sent", "topic", "value"), fold=("value",))
+    for one in mailbox.first:
+        sent = one.sent_at.astimezone().isoformat(" ", "milliseconds")[:23]
+        table.add_row(sent, output.cell(one.topic), output.cell(one.line))
     return table
 
 

@@ -1,4 +1,4 @@
-"""`supervisor signal` and `supervisor jobs answer`: what jobs with steps wait for.
+"""`supervisor signal`, `supervisor jobs send` and `supervisor jobs answer`: what jobs with steps wait for.
 
 Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/durable.md).
 """
@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.error_report import say, wrong_use
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
 from supervisor.runtime import exit_codes
 
 
@@ -38,6 +38,29 @@ def signal(
         say(f"signal {name!r} was sent before, and the first one counts: nothing was changed")
     if not first:
         raise typer.Exit(exit_codes.FAILED)
+
+
+def send(
+    job_id: JobId,
+    topic: Annotated[str, typer.Argument(help="The topic that the job receives.", show_default=False)],
+    value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="What the job gets, as JSON.")] = "null",
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Send a message to a queued or running job."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.control.signals import send_message
+
+    given = _json("VALUE-JSON", value)
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        send_message(conn, settings.schema_, job_id, topic, given)
+    if as_json:
+        output.print_json({"id": job_id, "topic": topic})
+    else:
+        output.console().print("sent", style="green")
 
 
 def answer(

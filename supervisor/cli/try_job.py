@@ -56,6 +56,10 @@ def try_(
         list[str] | None,
         typer.Option("--signal", metavar="NAME[=JSON]", help="A signal for this job alone; repeatable."),
     ] = None,
+    messages: Annotated[
+        list[str] | None,
+        typer.Option("--message", metavar="TOPIC[=JSON]", help="A message that waits for the job; repeatable."),
+    ] = None,
     skip_waits: Annotated[
         bool, typer.Option("--skip-waits", help="Let sleeps and the time limits of waits pass at once.")
     ] = False,
@@ -72,12 +76,13 @@ def try_(
 
     payload = NewJob(kind, payload_text(payload)).payload_json
     settings = load(database_url=database_url, schema=schema, handlers=handlers)
-    given = dict(map(_signal, signals or ()))
+    given = dict(_named("--signal", one) for one in signals or ())
+    sent = [_named("--message", one) for one in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
         handler = _handler(kind, settings)
         _tell(f"running {kind} here; its transactions {'commit if it is done' if commit else 'will be rolled back'}")
         tried, late = _run(
-            handler, payload, settings, given, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem
+            handler, payload, settings, given, sent, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem
         )
     ran, committed = tried.ran, commit and tried.ran.status == "done"
     code, words = _verdict(tried)
@@ -96,8 +101,8 @@ def try_(
     raise typer.Exit(code)
 
 
-def _signal(text: str) -> tuple[str, str]:
-    """The name of a signal, and its value as it is stored."""
+def _named(option: str, text: str) -> tuple[str, str]:
+    """The name of a signal or the topic of a message, and its value as it is stored."""
     from supervisor.errors import InvalidJob
     from supervisor.model.payload import encode_value, parse_json
     from supervisor.model.steps import MAX_STEP_BYTES
@@ -105,10 +110,10 @@ def _signal(text: str) -> tuple[str, str]:
 
     name, equals, value = text.partition("=")
     try:
-        parsed = parse_json(value, "--signal") if equals else None
-        return name, seal(encode_value(parsed, field="--signal", max_bytes=MAX_STEP_BYTES))
+        parsed = parse_json(value, option) if equals else None
+        return name, seal(encode_value(parsed, field=option, max_bytes=MAX_STEP_BYTES))
     except InvalidJob as error:
-        raise wrong_use("--signal", f"{error.reason}; a text needs quotes of its own: '{name}=\"yes\"'") from None
+        raise wrong_use(option, f"{error.reason}; a text needs quotes of its own: '{name}=\"yes\"'") from None
 
 
 def _handler(kind: str, settings: Settings) -> Handler[...]:
@@ -142,6 +147,7 @@ def _run(
     payload: str,
     settings: Settings,
     signals: dict[str, str],
+    messages: list[tuple[str, str]],
     *,
     commit: bool,
     skip_waits: bool,
@@ -157,7 +163,13 @@ def _run(
         try:
             with suppress(_Undo), _transaction(own) as (conn, threads):
                 runs = Foreground(
-                    conn, settings.schema_, signals=signals, skip_waits=skip_waits, commit=commit, tell=_tell
+                    conn,
+                    settings.schema_,
+                    signals=signals,
+                    messages=messages,
+                    skip_waits=skip_waits,
+                    commit=commit,
+                    tell=_tell,
                 )
                 ctrl_c.run = runs.current_run
                 tried = _follow(runs, handler, payload)
@@ -238,6 +250,8 @@ def _verdict(tried: Tried) -> tuple[int, str]:
     for wait in tried.waits:
         if wait.signal is not None:
             waits.append(f"for the signal {wait.signal} (--signal {wait.signal}=JSON gives it)")
+        elif wait.receives:
+            waits.append(f"for a message of the topic {wait.name} (--message {wait.name}=JSON gives one)")
         elif wait.left_s is not None:
             after = f" after {first_line(wait.error)}" if wait.error else ""
             waits.append(f"{length(wait.left_s)} in step {wait.name}{after} (--skip-waits goes on)")

@@ -63,7 +63,7 @@ class StepInfo:
 
     Attributes:
         name: As `answer_step` and `retry_jobs` take it: from its second use on with "#" and the number.
-        kind: step, transaction, sleep, signal or jobs.
+        kind: step, transaction, sleep, signal, message or jobs.
         state: done, failed, cancelled, waits, runs, in doubt, or no value.
         failures: How many tries have failed.
         until: When its wait ends at the latest.
@@ -96,7 +96,7 @@ class JobInfo:
     Attributes:
         run_at: When it is or was due.
         reason: Why it is dead or cancelled.
-        waits_for: What a queued job waits for: parents, order, concurrency, rate, need, sleep, signal or jobs.
+        waits_for: What a queued job waits for: parents, order, concurrency, rate, need, sleep, signal, message or jobs.
         errors: Its errors, the oldest first. At most ten are kept.
         result_until: Until when its result is or was kept.
     """

@@ -1,9 +1,9 @@
-"""An operator sends the signal that a job waits for.
+"""An operator sends the signal that a job waits for, or a message.
 
 A signal cannot be taken back, and only the first one of a name counts. So this refuses one that the job no longer waits
-for, and one that would be stored unencrypted beside encrypted jobs, or with a key that their workers lack.
+for. It refuses any value that would be stored unencrypted beside encrypted jobs, or with a key that their workers lack.
 
-Elsewhere: signals of applications, which need no job (client/signals.py).
+Elsewhere: signals and messages of applications (client/signals.py, client/messages.py).
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from supervisor.client.messages import send
 from supervisor.client.signals import signal
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import status as status_sql
@@ -41,6 +42,24 @@ def send_awaited(conn: Connection, schema: str, job_id: int, name: str, value: o
     steps = operator_sql.job_steps(conn, schema, job_id, chars=0)
     if row is None or row["finished_at"] or name not in awaited(steps, operator_sql.now(conn, schema)):
         raise InvalidJob("signal", f"job {job_id} does not wait for this signal now")
+    _check_key(conn, schema, row, value, "signal")
+    return signal(conn, name, value, schema=schema)
+
+
+def send_message(conn: Connection, schema: str, job_id: int, topic: str, value: object = None) -> None:
+    """Send a message to a job.
+
+    Raises:
+        MessageRefused: The job takes no message.
+        InvalidJob: Nothing was sent. The field is `topic` or `value` if that is bad, and `jobs send` for a wrong key.
+    """
+    if (row := operator_sql.show_job(conn, schema, job_id)) is not None:
+        _check_key(conn, schema, row, value, "jobs send")
+    send(conn, job_id, topic, value, schema=schema)
+
+
+def _check_key(conn: Connection, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:
+    """Raise InvalidJob for the field *command* unless this process encrypts as the workers of the job in *row* do."""
     in_use = {key for one in status_sql.parents(conn, schema) if one.alive for key in one.detail.get("keys") or ()}
     if (own := encryption.key_of(row["payload"])) is not None:
         in_use = in_use or {own}
@@ -48,8 +67,7 @@ def send_awaited(conn: Connection, schema: str, job_id: int, name: str, value: o
     if in_use and (value is not None if ring is None else ring.ids[0] not in in_use):
         has = "no key" if ring is None else f"the key {ring.ids[0]}"
         raise InvalidJob(
-            "signal",
+            command,
             f"jobs are encrypted with the key {', '.join(sorted(in_use))}, but this process has {has}: give it the "
-            f"{encryption.VARIABLE} of the service, or run `supervisor signal` where they are set",
+            f"{encryption.VARIABLE} of the service, or run `supervisor {command}` where they are set",
         )
-    return signal(conn, name, value, schema=schema)

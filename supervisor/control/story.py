@@ -49,12 +49,22 @@ _DEAD: Final = {
     "step": "dead: a step cannot be run, stored, or matched with an earlier run",
     "handled": "dead: its handler acted on the error of a step and then failed, so a retry would end in the same way",
     "signal": "dead: a signal did not come in time",
+    "message": "dead: a message did not come in time",
     "jobs": "dead: jobs that it has gathered failed",
     "operator": "dead: ended by an operator",
 }
 _CANCELLED: Final = {"expired": "cancelled: it had not started in time (start_within)"}
-_OVER: Final = {"sleep": "the wait is over", "signal": "the signal came", "jobs": "its jobs are done"}
-_FAILED: Final = {"sleep": "its time has passed", "signal": "no signal came in time"}
+_OVER: Final = {
+    "sleep": "the wait is over",
+    "signal": "the signal came",
+    "message": "a message came",
+    "jobs": "its jobs are done",
+}
+_FAILED: Final = {
+    "sleep": "its time has passed",
+    "signal": "no signal came in time",
+    "message": "no message came in time",
+}
 _LINKED: Final = 10
 
 
@@ -141,7 +151,7 @@ def _beginning(row: Mapping[str, Any]) -> Iterator[Step]:
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
     alone = ", to run alone" if row["suspect"] else ""
-    if row.get("waits_for") not in ("signal", "jobs", "need"):
+    if row.get("waits_for") not in ("signal", "message", "jobs", "need"):
         yield Step(due, "due", f"due{again}{alone}")
     elif due.year < _NEVER:
         yield Step(due, "due", "due again, if its wait has not ended before")
@@ -202,7 +212,7 @@ class HandlerStep:
 
     Attributes:
         name: As operators write it: its name, and from its second use on "#" and the number.
-        kind: step, transaction, sleep, signal, jobs.
+        kind: step, transaction, sleep, signal, message, jobs.
         state: done, failed, cancelled, waits, runs; in doubt: it has begun, and it is not known whether it has
             happened; no value: it has happened, but its value cannot be stored or read.
         took_s: How many seconds it took. None if it has not ended.
@@ -292,6 +302,8 @@ def _waits_for(step: Mapping[str, Any]) -> str:
     by = _utc(step["until"]) if step["until"] else ""
     if step["signal"]:
         return f"the signal {step['signal']!r}" + (f", until {by}" if by else "")
+    if step["kind"] == "message":
+        return f"a message of the topic {step['name']!r}" + (f", until {by}" if by else "")
     if step["jobs"]:
         return f"{step['jobs_all']} jobs" if step["jobs_all"] > 1 else f"job {step['jobs'][0]}"
     return by or "something that the history does not keep"

@@ -26,13 +26,13 @@ from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.failures import check_failure
-from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
+from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.model.payload import parse_json
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in jobs.COMMANDS}
-COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal")
+COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
@@ -107,6 +107,8 @@ class Done:
         """The result as a message for the operator."""
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
+        if self.command == "send":
+            return "The message was sent."
         if self.command == "signal":
             if self.taken:
                 return "This signal was sent before, and only the first one counts: nothing was changed."
@@ -166,6 +168,8 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         done = await _answer(answers, ids, fields)
     elif command == "signal":
         done = await _signal(answers, ids, fields)
+    elif command == "send":
+        done = await _send(answers, ids, fields)
     else:
         given = job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
@@ -206,6 +210,23 @@ async def _signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
     return Done("signal", done=int(first), taken=int(not first))
+
+
+async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+    """Send a message to a job. Its `topic` is percent-encoded, as the name of a signal is."""
+    topic = unquote(fields.get("topic", ""))
+    if len(ids) != 1 or not topic:
+        raise RequestRefused(400, "One job and a topic must be chosen.")
+    value = _value(fields.get("value", "").strip() or "null")
+    try:
+        await answers.pool.command(signals.send_message, ids[0], topic, value)
+    except MessageRefused as error:
+        raise RequestRefused(409, f"Nothing was sent: {error}.") from None
+    except InvalidJob as error:
+        if error.field != "jobs send":
+            raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
+        raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
+    return Done("send", done=1)
 
 
 def _value(text: str) -> object:

@@ -6,6 +6,7 @@ GET   /jobs/open?id=ID                             leads to that job
 GET, POST  /jobs/all, /queues/all                  order=..., and the filter of the list: GET asks, POST does it
 POST  /jobs/order                                  order=retry|cancel|force|reschedule|release, id=..., and a time
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
+                                                   order=send, id=..., topic=... (percent-encoded), value=JSON
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=...
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 POST  /outbox/order                                order=replay|drop, id=...

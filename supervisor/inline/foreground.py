@@ -17,7 +17,7 @@ from __future__ import annotations
 import time
 import traceback
 from bdb import BdbQuit
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -26,6 +26,7 @@ from supervisor.adapters.base import SyncAdapter
 from supervisor.client.enqueueing import adding
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import foreground as foreground_sql
+from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.inline import stalls
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
@@ -108,6 +109,7 @@ class Foreground(Runs):
 
     Args:
         signals: The signals that the job gets when it waits for them, with their values as they are stored.
+        messages: The topics and values of those that wait for the job from its start.
         skip_waits: Let the time of sleeps and time limits pass at once.
         commit: Whether the caller means to commit if the job is done.
         tell: Takes a line for the person.
@@ -122,12 +124,14 @@ class Foreground(Runs):
         schema: str,
         *,
         signals: Mapping[str, str],
+        messages: Sequence[tuple[str, str]],
         skip_waits: bool,
         commit: bool,
         tell: Callable[[str], None],
     ) -> None:
         super().__init__(conn, adapters.of(conn), schema)
         self._signals = signals
+        self._messages = messages
         self._skip_waits = skip_waits
         self._commit = commit
         self._tell = tell
@@ -181,6 +185,8 @@ class Foreground(Runs):
         options: dict[str, Any] = dict(handler.settled)
         [added] = yield adding(self.adapter, self.schema, [NewJob(_UNDECLARED, payload, **options)])
         yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
+        for topic, value in self._messages:
+            yield messages_sql.send(self.schema, added.id, topic, value)
         tried = yield from self._follow(added.id)
         yield from self.end()
         if tried.ran.status == "done" and (problem := (yield commits_sql.commit_problem())):

@@ -125,7 +125,7 @@ class OneRun(InTest):
         seconds = wait.for_s if wait.until is None else (wait.until - datetime.now(UTC)).total_seconds()
         left = self._ends.setdefault(wait[:2], math.inf if seconds is None else now + seconds) - now
         if left <= 0 or wait[:2] in self._without_jobs:
-            return WaitAnswer("failed" if wait.kind == "signal" else "done", None, max(0.0, -left), None)
+            return WaitAnswer("done" if wait.kind in ("sleep", "jobs") else "failed", None, max(0.0, -left), None)
         return WaitAnswer(None, None, None, None if left == math.inf else round(left, 6))
 
     async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:

@@ -58,9 +58,10 @@ class Metrics:
         )
         self.steps = counter(
             "steps_total",
-            "Steps of durable jobs that ended: step (a function), transaction, sleep, signal (a wait for one), jobs (a "
-            "wait for gathered jobs). failed: a try of the function or transaction raised an error, the signal did not "
-            "come in time, or a gathered job failed. A stored value that is used again is not counted.",
+            "Steps of durable jobs that ended: step (a function), transaction, sleep, signal or message (a wait for "
+            "one), jobs (a wait for gathered jobs). failed: a try of the function or transaction raised an error, the "
+            "signal or message did not come in time, or a gathered job failed. A stored value that is used again is "
+            "not counted.",
             "step_kind",
             "outcome",
         )

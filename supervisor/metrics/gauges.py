@@ -126,14 +126,14 @@ _OF_DATABASE: Final = (
     ),
     (
         "waiting_jobs",
-        "Jobs that wait in a step, by what they wait for: sleep (a time), signal, jobs. A job that waits for several "
-        "things is counted for each. Counting stops at 10,000 for each. Missing while counting takes longer than a "
-        "second.",
+        "Jobs that wait in a step, by what they wait for: sleep (a time), signal, message, jobs. A job that waits for "
+        "several things is counted for each. Counting stops at 10,000 for each. Missing while counting takes longer "
+        "than a second.",
         ("waits_for",),
     ),
     (
         "waiting_oldest_seconds",
-        "How long the first job has waited for a signal, or for other jobs. 0 if none waits.",
+        "How long the first job has waited for a signal, a message, or other jobs. 0 if none waits.",
         ("waits_for",),
     ),
     (

@@ -85,6 +85,7 @@ class Steps(Protocol):
     def sleep(self, name: str, duration: Seconds) -> Any: ...
     def sleep_until(self, name: str, when: datetime) -> Any: ...
     def wait_for(self, signal: str, timeout: Seconds | None) -> Any: ...
+    def receive(self, topic: str, timeout: Seconds | None) -> Any: ...
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any: ...
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any: ...
     def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
@@ -335,7 +336,7 @@ class Job:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
 
         The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
-        `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first` and `gather`.
+        `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first`, `receive` and `gather`.
         """
         return self._steps().sleep(name, duration)
 
@@ -360,6 +361,18 @@ class Job:
             SignalTimeout: None of them came within *timeout*.
         """
         return self._steps().wait_for_first(signals, timeout)
+
+    def receive(self, topic: str, timeout: Seconds | None = None) -> Any:
+        """Take the next message of *topic* that `supervisor.send` has sent to this job, and return its value.
+
+        If there is none, wait for one; see `sleep`. Each message is taken once, the oldest first. A call that is
+        cancelled takes none.
+
+        Raises:
+            MessageTimeout: None came within *timeout*, which may be 0. If the handler does not catch this, the job is
+                dead.
+        """
+        return self._steps().receive(topic, timeout)
 
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.

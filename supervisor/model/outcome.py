@@ -14,7 +14,7 @@
     a step is in doubt       -> dead, reason "in_doubt"              a person decides
     a step cannot be stored or read             -> dead, reason "step"
     raises the error of a step after acting on it -> dead, reason "handled"
-    a signal or gathered jobs failed            -> dead, reason "signal", "jobs"
+    a signal, a message or gathered jobs failed -> dead, reason "signal", "message", "jobs"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
 An exception group ends the run as the first of its errors in this order would: InDoubt, InvalidStep, Cancel, other
@@ -46,6 +46,7 @@ from supervisor.errors import (
     InvalidResult,
     InvalidStep,
     JobsFailed,
+    MessageTimeout,
     PayloadInvalid,
     SignalTimeout,
     UnknownArguments,
@@ -179,7 +180,7 @@ class InDoubt(Exception):
     """
 
 
-_DEAD: Final = (SignalTimeout, JobsFailed, InvalidResult, PayloadInvalid)
+_DEAD: Final = (SignalTimeout, MessageTimeout, JobsFailed, InvalidResult, PayloadInvalid)
 _FOR_OTHER_WORKERS: Final = (UnknownArguments, CannotDecrypt, UnknownKind)
 _PRECEDENCE: Final = (InDoubt, InvalidStep, Cancel, *_DEAD, *_FOR_OTHER_WORKERS, Unavailable, Retry)
 
@@ -224,7 +225,7 @@ class Outcome:
         error: A text for people, with several lines; None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
         reason: A word from a small fixed set: error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt,
-            handled, signal, jobs, need, unknown_kind, unknown_arguments, no_key, expired.
+            handled, signal, message, jobs, need, unknown_kind, unknown_arguments, no_key, expired.
             For a done run, "result" if there is a
             result to store.
         backoff: The wait that the handler declares for this error. None means its usual one.
@@ -310,7 +311,13 @@ class Outcome:
         return cls.failed(exc)
 
 
-_DEAD_BY: Final = ((InDoubt, "in_doubt"), (InvalidStep, "step"), (SignalTimeout, "signal"), (JobsFailed, "jobs"))
+_DEAD_BY: Final = (
+    (InDoubt, "in_doubt"),
+    (InvalidStep, "step"),
+    (SignalTimeout, "signal"),
+    (MessageTimeout, "message"),
+    (JobsFailed, "jobs"),
+)
 """Errors that another attempt cannot fix, each with the reason that is stored."""
 _DONE: Final = Outcome(JobEvent.DONE)
 _KEPT: Final = Outcome(JobEvent.DONE, reason="result")

@@ -16,7 +16,7 @@ from supervisor.runtime.causes import leaves
 
 T = TypeVar("T")
 
-WAITS: Final = ("sleep", "signal", "jobs")
+WAITS: Final = ("sleep", "signal", "jobs", "message")
 """The kinds of steps in which a job waits."""
 STEP_KINDS: Final = ("step", "transaction", *WAITS)
 MAX_STEP_NAME_BYTES: Final = 512
@@ -27,6 +27,8 @@ MAX_STEPS: Final = 100_000
 WARN_STEPS: Final = 10_000
 """A job logs a warning at each multiple of this many steps."""
 MAX_SIGNALS: Final = 100
+MAX_MESSAGES: Final = 100_000
+"""How many messages may wait for one job."""
 FIND_AFTER_S: Final = 30.0
 """How long a call whose answer was lost may still be under way, unless its step says otherwise."""
 ROUND_HEADER: Final = "supervisor-round"

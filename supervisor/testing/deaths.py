@@ -194,7 +194,7 @@ def _stored(note: StepNote) -> str | None:
         return f"after the start of {_name(step)} is stored" if begins else None
     return (
         f"after the end of the wait {_name(step)}"
-        if step.kind in ("sleep", "signal")
+        if step.kind in ("sleep", "signal", "message")
         else f"after {_name(step)} is stored"
     )
 

@@ -12,13 +12,14 @@ from __future__ import annotations
 import copy
 import json
 from collections import Counter
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
+from supervisor.client.messages import send
 from supervisor.client.signals import signal
 from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
@@ -47,6 +48,7 @@ def survives(
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
+    messages: Sequence[tuple[str, object]] = (),
     schema: str | None = None,
     **arguments: object,
 ) -> list[str]: ...
@@ -58,6 +60,7 @@ def survives(
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
+    messages: Sequence[tuple[str, object]] = (),
     schema: str | None = None,
     **arguments: object,
 ) -> Coroutine[Any, Any, list[str]]: ...
@@ -68,6 +71,7 @@ def survives(
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
     signals: Mapping[str, object] | None = None,
+    messages: Sequence[tuple[str, object]] = (),
     schema: str | None = None,
     **arguments: object,
 ) -> list[str] | Coroutine[Any, Any, list[str]]:
@@ -86,6 +90,7 @@ def survives(
             not contain ids of jobs or times.
         reset: Is called before each run of the job, to undo what is not in the transaction of *conn*.
         signals: Signals and their values. They are sent when the job waits for the first time.
+        messages: Pairs of a topic and a value. Each time that the job waits, the next one is sent.
 
     Returns:
         The points at which the process has died.
@@ -98,7 +103,7 @@ def survives(
     elif arguments:
         raise TypeError(f"survives() got {', '.join(arguments)} beside a job that has its arguments: give the handler")
     where, adapter = queue_schema(schema), adapters.of(conn)
-    trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}))
+    trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}), messages)
     return carry_out(adapter, trials.all())
 
 
@@ -134,6 +139,7 @@ class _Trials:
     state: Callable[[], object]
     reset: Callable[[], object]
     signals: dict[str, object]
+    messages: Sequence[tuple[str, object]]
 
     def all(self) -> Actions[list[str]]:
         """Run the job without a death, and then with each death."""
@@ -185,7 +191,7 @@ class _Trials:
         runs.job_id = job_id
         kinds: dict[int, str] = {}
         yield from runs.start()
-        unsent = dict(self.signals)
+        unsent, messages = dict(self.signals), list(self.messages)
         for _ in range(_MOST_RUNS):
             ran: Ran | None = yield from runs.next()
             if ran is not None:
@@ -196,6 +202,8 @@ class _Trials:
                 for name, value in unsent.items():
                     yield CallOfTest(partial(signal, self.conn, name, value, schema=self.schema))
                 unsent = {}
+            elif messages:
+                yield CallOfTest(partial(send, self.conn, job_id, *messages.pop(0), schema=self.schema))
             elif not (yield from self._time_passes()):
                 yield from self._stuck(job_id)
         else:
@@ -225,5 +233,5 @@ class _Trials:
         waits = ", ".join(repr(step.name) for step in steps if step.state == "waiting")
         raise AssertionError(
             f"{self.job.kind} never ends: it waits for {waits or 'something else'}. "
-            "If that is a signal, pass it: signals={name: value}"
+            "If that is a signal, pass it: signals={name: value}; or a message: messages=[(topic, value)]"
         )

@@ -28,6 +28,7 @@ from supervisor import (
     reschedule_jobs,
     result_of,
     retry_jobs,
+    send,
     signal,
 )  # fmt: skip
 from supervisor.errors import (
@@ -37,6 +38,7 @@ from supervisor.errors import (
     InvalidQueue,
     InvalidSchedule,
     JobCancelled,
+    MessageRefused,
     SchemaMissing,
 )  # fmt: skip
 from supervisor.model.new_event import NewEvent
@@ -127,6 +129,9 @@ def steps(conn: Any, write: Write) -> Script:
     assert (yield signal(conn, "approval:7", {"by": "änn"})) is True
     assert (yield signal(conn, "approval:7")) is False
     first, second = yield enqueue_many(conn, [NewJob("k"), NewJob("k")])
+    assert (yield send(conn, first, "100% änn", {"by": "änn \\"})) is None
+    with pytest.raises(MessageRefused, match="unknown"):
+        yield send(conn, 2**40, "t")
     assert (yield answer_step(conn, first, "pay", 1)) is False, "it is not dead"
     assert (yield cancel_jobs(conn, [first, second])) == (2, 0)
     for number, job in enumerate((first, second, first, second), 1):
@@ -173,9 +178,9 @@ SCRIPTS = {
     entries: ("select count(*)::int from supervisor.job", (1,)),
     commands: ("select count(*)::int, count(distinct unique_key)::int from supervisor.job", (5, 5)),
     steps: (
-        "select g.value ->> 'by', s.name || s.number || s.state, s.value ->> 'id'"
-        " from supervisor.step s, supervisor.signal g",
-        ("änn", "pay2done", "ü"),
+        "select g.value ->> 'by', s.name || s.number || s.state, s.value ->> 'id', m.topic, m.value ->> 'by'"
+        " from supervisor.step s, supervisor.signal g, supervisor.message m",
+        ("änn", "pay2done", "ü", "100% änn", "änn \\"),
     ),
     adding: ("select (select count(*) from supervisor.job)::int, count(*)::int from supervisor.outbox", (4, 4)),
 }

@@ -105,6 +105,6 @@ def test_the_queues_say_how_many_wait_in_steps(db: Database, dashboard: Start, b
     browser.wait_text("Jobs waiting in a step: 2 for a signal (the first for 3 d)", "#gates")
     assert (browser.one("#step-jobs").text, browser.one("#step-sleep").text) == ("1", "1")
     assert {kind: one["jobs"] for kind, one in page.json("/queues")["steps"].items()} == {
-        "signal": 2, "jobs": 1, "sleep": 1,
+        "signal": 2, "jobs": 1, "sleep": 1, "message": 0,
     }  # fmt: skip
     browser.quiet()

@@ -187,6 +187,23 @@ def test_a_signal_is_sent_only_if_it_is_awaited_allowed_and_valid(db, dashboard)
     assert db.rows("select name, value from supervisor.signal") == [("go", None)]
 
 
+def test_a_message_is_sent_from_the_page_of_its_job_and_shown_there(db, dashboard):
+    holder, [one] = Holder(db), enqueue(db, "k")
+    holder.wait(holder.claim().jobs[0], Wait("verdict", 1, 1, "message"))
+    page, form = dashboard(), {"order": "send", "id": one, "topic": "verdict"}
+    before = html.unescape(page.get(f"/jobs/{one}").text)
+    assert "It waits for a message of the topic 'verdict'" in before
+    assert "Send the message" in before
+    for change, status in (({"value": "yes"}, 400), ({"topic": ""}, 400), ({"topic": "%00"}, 400), ({"id": 999}, 409)):
+        assert page.order(**form | change).status_code == status, change
+    after = page.get(page.order(**form, value='"<b>no"').headers["location"]).text
+    assert "The message was sent" in after
+    assert "&lt;b&gt;no" in page.get(f"/jobs/{one}").text
+    db.execute("update supervisor.job set payload = %s::jsonb", [encryption.Keyring(KEY).seal("{}")])
+    assert page.order(**form, value='"secret"').status_code == 409
+    assert db.rows("select topic, value from supervisor.message") == [("verdict", "<b>no")]
+
+
 def test_no_value_is_stored_in_clear_or_with_a_foreign_key_for_an_encrypted_job(db, dashboard):
     one = awaiting(db, Holder(db), "go")
     db.execute("update supervisor.job set payload = %s::jsonb", [encryption.Keyring(KEY).seal("{}")])

@@ -88,9 +88,9 @@ def test_jobs_that_wait_in_steps_are_counted_by_what_they_wait_for(db: Database)
         assert found is not None
         return {kind: (one.jobs, round(one.oldest_s, -2)) for kind, one in found.by_step.items()}
 
-    assert seen() == {"sleep": (2, 500), "signal": (3, 400), "jobs": (1, 100)}
+    assert seen() == {"sleep": (2, 500), "signal": (3, 400), "jobs": (1, 100), "message": (0, 0)}
     db.execute("update supervisor.step set until = now() where job_id = any(%s)", [[over.id, late.id]])
-    assert seen() == {"sleep": (1, 0), "signal": (2, 300), "jobs": (1, 100)}, "two may go on"
+    assert seen() == {"sleep": (1, 0), "signal": (2, 300), "jobs": (1, 100), "message": (0, 0)}, "two may go on"
     db.rows("select * from supervisor.cancel_job(array[%s::bigint])", [cancelled.id])
     assert seen()["signal"] == (1, 200), "a cancelled job does not wait, though its steps are kept"
     db.execute("select supervisor.signal('c')")

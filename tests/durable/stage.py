@@ -4,13 +4,15 @@ import json
 from itertools import count
 
 import pytest
+from cryptography.fernet import Fernet
 
 from supervisor import Backoff, handler, retry_jobs, signal
 from supervisor.model.handler import _registry
+from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.db.shared import db, shared_dbs
 
-__all__ = ["db", "shared_dbs", "stage"]
+__all__ = ["db", "key", "shared_dbs", "stage"]
 
 DAY = 86_400
 _kinds = count()
@@ -98,6 +100,13 @@ class Stage:
         """The error of the job, which must be dead for *reason*."""
         assert (self.status, self._column("reason")) == ("dead", reason), self._column("last_error")
         return self._column("last_error")
+
+
+@pytest.fixture
+def key():
+    encryption.use(Fernet.generate_key().decode())
+    yield
+    encryption.use(None)
 
 
 @pytest.fixture

@@ -39,6 +39,19 @@ def left(db: Database, job_id: int) -> list[str]:
     return [name for (name,) in db.rows(asked, [job_id])]
 
 
+def test_an_operator_sends_messages_and_sees_those_that_wait(cli: Cli, db: Database) -> None:
+    [job_id] = enqueue(db, "k")
+    assert cli("jobs", "send", str(job_id), ODD, '{"ok": false}').out == "sent\n"
+    assert cli("jobs", "send", str(job_id), "t", "--json").document == {"id": job_id, "topic": "t"}
+    shown = cli("jobs", "show", str(job_id)).out
+    assert "Messages not received: 2" in shown
+    assert '{"ok":false}' in shown
+    listed = cli("jobs", "show", str(job_id), "--json").document["messages"]
+    assert [(one["topic"], one["value"]) for one in listed] == [(ODD, {"ok": False}), ("t", None)]
+    cli("jobs", "send", str(job_id), "t", "yes").refused(exit_codes.USAGE, "VALUE-JSON is not JSON")
+    cli("jobs", "send", "999", "t").refused(exit_codes.FAILED, "job 999 is unknown")
+
+
 def test_a_job_that_waits_says_for_what_and_a_signal_lets_it_go_on(cli: Cli, db: Database, service: Start) -> None:
     service(handlers=HANDLERS, processes=1)
     [job_id] = enqueue(db, "d.approval", {"name": ODD})

@@ -124,6 +124,21 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
     assert printed == ["order 7: charged", "order 7: shipped, paid by payment-7"]
 
 
+def test_a_conversation(db: Database, terminals: Terminals) -> None:
+    page = blocks("messages.md", terminals.place)
+    enqueue, no, _, yes, show = page["commands"].splitlines()
+    tried = terminals.command("""supervisor try draft.review '{"draft": 1}' --handlers review"""
+                              """ --message 'verdict="no"' --message 'verdict="yes"'""")  # fmt: skip
+    assert tried == "draft 1 is revised: no\ndraft 1 is published\n"
+    db.execute("alter table supervisor.job alter id restart")
+    terminals.start(words(page["service"]))
+    for line in (enqueue, no, yes):
+        terminals.command(line)
+    wait_until(lambda: db.statuses() == {"done": 1}, 20, "the job is done")
+    assert re.search(r"(?s)verdict +done.* revise +done.* verdict#2 +done", terminals.command(show))
+    assert "draft 7 is revised: too long\n" in terminals.log.read_text()
+
+
 def test_a_reminder_beside_a_wait(db, tmp_path):
     blocks("durable.md", tmp_path)
     script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]

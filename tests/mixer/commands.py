@@ -35,6 +35,7 @@ _OTHERS: Final = {
     "close": "select supervisor.close_need(%(need)s, '1 s')",
     "open": "select supervisor.open_need(%(need)s)",
     "signal": "select supervisor.signal('go:' || %(number)s, p_keep => '1 s')",
+    "send": "select supervisor.try_send(id, 'word') from supervisor.job where id %% 3 = %(number)s %% 3",
     "slots": "select supervisor.set_slots(3 + %(number)s)",
     "pace": "select supervisor.set_queue('paced', rate_limit => 5 + %(number)s, max_per_worker => 2)",
     "run schedule": "select supervisor.run_schedule(name) from supervisor.schedule where retired_at is null",

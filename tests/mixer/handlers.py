@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor import Backoff, Batch, Cancel, Job, Retry, Snooze, Unavailable, handler
-from supervisor.errors import SignalTimeout
+from supervisor.errors import MessageTimeout, SignalTimeout
 
 RELEASE: Final = "MIXER_RELEASE"
 NEEDS: Final = ("api:0", "api:1", "api:2")
@@ -112,6 +112,8 @@ async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until:
     await job.step("first", asyncio.sleep, 0.01)
     if account % 3 == 0:
         await job.sleep("nap", 0.3)
+        with suppress(MessageTimeout):
+            await job.receive("word", 0.3)
     elif account % 3 == 1:
         with suppress(SignalTimeout):
             await job.wait_for(f"go:{account}", 1)

@@ -12,6 +12,7 @@ WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "job_after": "chil
 FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
     "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
+    "message": "check_at",
 }  # fmt: skip
 """These are pruned by the time in this column."""
 NOT_OF_JOBS: Final = (
@@ -34,6 +35,7 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
         time.sleep(0.2)
     for table, column in WITH_DEAD_JOBS.items():
         found += _rows(db, table, f"{column} not in (select id from supervisor.dead_letter)")
+    db.execute("update supervisor.history set payload = null")  # a message that was not received stays as long
     for table, column in FOR_A_TIME.items():
         db.execute(f"update supervisor.{table} set {column} = {column} - interval '100 days'")
     for _ in range(2):  # a row may have to wait for another one, which the same call removes later

@@ -123,7 +123,7 @@ def test_each_step_is_counted_once_and_what_waits_is_shown(db: Database, service
         found = re.findall(r'^supervisor_steps_total\{outcome="(\w+)",step_kind="(\w+)"\} (\S+)$', page, re.MULTILINE)
         return {(kind, outcome): float(value) for outcome, kind, value in found}
 
-    kinds = ("step", "transaction", "sleep", "signal", "jobs")
+    kinds = ("step", "transaction", "sleep", "signal", "jobs", "message")
     zeros = {(kind, outcome): 0.0 for kind in kinds for outcome in ("done", "failed")}
     wait_until(lambda: steps() == zeros, 10, "there is a zero from which each may increase")
 
@@ -148,6 +148,7 @@ def test_each_step_is_counted_once_and_what_waits_is_shown(db: Database, service
         ("step", "done"): 2 * 4 + 1, ("step", "failed"): 2,
         ("transaction", "done"): 2, ("transaction", "failed"): 2,
         ("sleep", "done"): 2, ("sleep", "failed"): 0,
+        ("message", "done"): 0, ("message", "failed"): 0,
         ("signal", "done"): 1, ("signal", "failed"): 1,
         ("jobs", "done"): 1, ("jobs", "failed"): 1,
     }  # fmt: skip

@@ -54,6 +54,9 @@ from supervisor import (
     signal,
     supervisor_service,
 )
+from supervisor import (
+    send as send_message,
+)
 from supervisor.errors import UniqueConflict
 from supervisor.testing import Ran, assert_enqueued, drain, provide, run, run_async
 
@@ -163,6 +166,8 @@ async def use(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(publish(sync, "orders", {"id": 7}, key="7"), Published)
     assert_type(await publish_many(aio, [NewEvent("orders", {"id": 7})]), list[Published])
     signal(sync, "approval:7", {"by": "ann"})
+    send_message(sync, 7, "verdict", "yes")
+    await send_message(aio, await send.enqueue(aio, 7), "verdict")
     try:
         await send.at(unique_key="k", on_conflict="raise").enqueue(aio, 7)
     except UniqueConflict as conflict:

@@ -15,6 +15,7 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
+from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.model.forecast import words
@@ -44,6 +45,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     gate = await answers.pool.look(gates_sql.of_job, job_id)
     found = await answers.pool.look(operator_sql.job_steps, job_id, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
     steps = steps_of({**row, "steps": found})
+    mailbox = await answers.pool.look(messages_sql.waiting, job_id, chars=_MOST_OF_VALUE)
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
     story = tell({**row, "steps": found}, datetime.now(UTC))
     of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
@@ -62,6 +64,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
             "signals": awaited(found, datetime.now(UTC)) if living else [],
+            "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message")) if living else [],
+            "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
+            "messages_all": mailbox.total,
             "steps_all": found[0]["steps_all"] if found else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
             "forecast": None if will_run is None else will_run._asdict(),
@@ -90,7 +95,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "can_force": row["status"] == "running",
             "can_move": row["status"] == "queued",
             "sleeps": any(
-                step.waits and step.kind not in ("signal", "jobs") and step.name.partition("#")[0] != TIMER_STEP
+                step.waits and step.kind in ("step", "sleep") and step.name.partition("#")[0] != TIMER_STEP
                 for step in steps
             ),
             "other_commands": {

@@ -105,6 +105,7 @@ _WAITS: Final = {
     "rate": "its time in its rate key",
     "need": "something that is away",
     "signal": "a signal",
+    "message": "a message",
     "sleep": "the end of a step that sleeps",
 }
 

@@ -24,7 +24,7 @@ select set_config(s.name, '0', true) from pg_settings s
 
 _WAITS: Final = """
 select s.name, s.signal, extract(epoch from s.until - clock_timestamp())::float8,
-       case when s.state = 'begun' then s.last_error end
+       case when s.state = 'begun' then s.last_error end, s.kind = 'message'
   from {schema}.step s
  where s.job_id = %s and (s.state = 'waiting' or s.state = 'begun' and s.until is not null)
  order by s.place
@@ -76,12 +76,14 @@ class StepWait(NamedTuple):
         signal: The signal that it waits for, if any.
         left_s: Until its time is over; None if it has no limit.
         error: Of a step that has failed, and pauses before its next try.
+        receives: Whether it waits for a message. The topic is its name.
     """
 
     name: str
     signal: str | None
     left_s: float | None
     error: str | None
+    receives: bool
 
 
 def be_patient() -> Operation[None]:

@@ -2,7 +2,7 @@
 --
 -- Params   limit: the most jobs read per gate, and the most steps read per kind.
 -- Returns  a row per gate (parents, order, concurrency, rate): its name, the count, and seconds since the first of
---          these jobs was due (0: none is due, null: none waits). A row per kind of step (sleep, signal, jobs): its
+--          these jobs was due (0: none is due, null: none waits). A row per kind of step (WAITS in model/steps.py): its
 --          name, how many jobs wait in such steps, and seconds since the first of them began (null: none waits). A step whose
 --          time has come no longer waits. Then a row `notes`: 0, and the seconds for which the oldest note has been
 --          overdue (null: none is). Last in each row: whether the limit was reached. A job that waits in a step does not
@@ -35,7 +35,7 @@ select 'rate', count(*) filter (where not {in_step}),
          order by x.rate_key, x.due_at, x.job_id limit %(limit)s) g
 union all
 select k.kind, w.count, w.oldest_s, w.more
-  from unnest(array['sleep', 'signal', 'jobs']) as k (kind)
+  from unnest(array['sleep', 'signal', 'jobs', 'message']) as k (kind)
  cross join lateral (
        select count(distinct x.job_id) filter (where x.waits), count(*) = %(limit)s as more,
               extract(epoch from clock_timestamp() - min(x.began_at) filter (where x.waits))::float8 as oldest_s

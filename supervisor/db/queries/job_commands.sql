@@ -51,11 +51,11 @@ select id, what from {schema}.cancel_job(%(ids)s::bigint[], make_interval(secs =
 --
 -- Params   ids. at: a point in time, or delay_s: seconds from now. Without either, the jobs are due now.
 -- Returns  id, the new time, and what the job waited for before this statement: need, sleep (also a step's pause),
---          signal, jobs; null: none of these.
+--          signal, jobs, message; null: none of these.
 select m.id, to_json(m.run_at) #>> '{}',
        coalesce((select 'need' from {schema}.need_job w where w.job_id = m.id and w.waits),
                 (select case when s.state = 'begun' then 'sleep' else s.kind end from {schema}.step s
                   where s.job_id = m.id and s.seen is distinct from 0
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)
-                  order by s.kind in ('signal', 'jobs'), s.place limit 1))
+                  order by s.kind in ('signal', 'jobs', 'message'), s.place limit 1))
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
-from supervisor.model.steps import MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
+from supervisor.model.steps import MAX_MESSAGES, MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
@@ -50,6 +50,7 @@ ENCRYPTED: Final = {
     "steps of finished jobs": EncryptedColumn("history", "steps", "json"),
     "results": EncryptedColumn("result", "value", "jsonb"),
     "signals": EncryptedColumn("signal", "value", "json"),
+    "messages": EncryptedColumn("message", "value", "json"),
     "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
     "logs": EncryptedColumn("run_log", "lines", "text"),
 }
@@ -77,6 +78,7 @@ PLACEHOLDERS: Final = {
     "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),
+    "max_messages": str(MAX_MESSAGES),
     "max_depth": str(MAX_DEPTH),
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",

@@ -106,7 +106,9 @@ def careless(address: str) -> None:
         conn.execute("select pg_reload_conf()")
 
 
-_OF_JOBS: Final = ("failed_job", "gated", "job_after", "step", "signal", "result", "run_log", "unique_hold")
+_OF_JOBS: Final = (
+    "failed_job", "gated", "job_after", "step", "signal", "message", "result", "run_log", "unique_hold",
+)  # fmt: skip
 _OF_APPLICATIONS: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
     "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked",

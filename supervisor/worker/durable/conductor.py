@@ -10,6 +10,7 @@ Always true:
 
 * Nothing begins before the run has seen all that earlier runs have seen, and before all that it has seen is stored.
 * Nothing begins in a run that is halted, stopped, or may have lost its lease, whatever its handler catches.
+* A message is taken only if the handler gets it. One whose wait is cancelled goes back, even if it is stored already.
 * A run is halted once. Steps that run go on and are stored. Then its branches are ended.
 
 Elsewhere: matching and order (journal.py); a run that has caught up (onward.py), or cannot (stuck.py); its end
@@ -29,6 +30,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS
 from supervisor.runtime.log import get_logger
+from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
@@ -46,7 +48,7 @@ from supervisor.worker.durable.waits import Waits
 
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
-    from supervisor.worker.durable.branches import Tree
+    from supervisor.worker.durable.branches import Branch, Tree
     from supervisor.worker.run import Run
 
 T = TypeVar("T")
@@ -71,6 +73,7 @@ class Conductor:
     _poked: asyncio.Future[None] | None = None
     _warned_at = 0
     _clock = 0  # the `seen` of the latest delivery
+    _recipient: Branch | None = None  # whose delivery that was, if it was a message
 
     def __init__(self, run: Run, tree: Tree, store: Store) -> None:
         self.run = run
@@ -227,12 +230,25 @@ class Conductor:
 
     async def in_turn(self, call: BranchEnd | Hold) -> None:
         """Return when it is the turn of a branch to end, or to go on."""
-        if isinstance(call, BranchEnd) and self.loaded and self.journal.take_follower(call, self._clock):
+        ends = isinstance(call, BranchEnd) and self.loaded
+        if ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call)):
             return
         try:
             await self.ask(call)
         finally:
             call.branch.call = None
+
+    def _ends_with_message(self, end: Call) -> bool:
+        """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""
+        journal = self.journal
+        if end.branch.task is None or end.branch not in upwards(self._recipient) or self.halted is not None:
+            return False
+        if self.pending.fresh or journal.wanted is not None or journal.has_due:
+            return False
+        journal.see(end)
+        self.notes.add(end)
+        self._clock = journal.count
+        return True
 
     async def _turn(self, *calls: Call) -> Call:
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
@@ -273,7 +289,7 @@ class Conductor:
         elif call.has_row or not call.waits:
             self.cancelled.append(call)
             if step.seen != CANCELLED or step.again is not None:
-                state = "woken" if call.waits and step.state != "done" else step.state
+                state = "woken" if call.waits and (step.state != "done" or call.kind == "message") else step.state
                 call.step = step._replace(state=state, seen=CANCELLED, again=None)
                 self.notes.add(call)
         self.poke()
@@ -448,6 +464,11 @@ class Conductor:
 
     async def hand(self, call: Call) -> bool:
         """Deliver *call*. A thread gets the time to end, or to take its lock."""
+        is_message = call.kind == "message" and call.stored.state == "done"
+        if is_message and self.closing and self.journal.wanted is None:
+            self.cancel(call)  # the handler has ended, and a task that it has left behind must not take this
+            return True
+        self._recipient = call.receiver if is_message else None
         self.deliver(call)
         if call.kind == "branch" and call.branch.task is None:
             await (self.patience.thread_passed(call) if isinstance(call, AtLock) else self.patience.thread_ended(call))

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from uuid import UUID, uuid5
 
 from supervisor.adapters.operation import drive, drive_async
-from supervisor.errors import InvalidJob, InvalidStep, SignalTimeout
+from supervisor.errors import InvalidJob, InvalidStep, MessageTimeout, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
 from supervisor.model.new_job import MAX_TRIES, NewJob
@@ -144,6 +144,13 @@ class WorkerSteps:
         calls[0].for_s = for_s
         return calls
 
+    def receive(self, topic: str, timeout: Seconds | None) -> Any:
+        """Take the next message of *topic*, and give its value."""
+        call = self.new_call(topic, "message")
+        if timeout is not None:
+            call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
+        return self._drive(call, self._wait(call))
+
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Run *jobs* and give their results."""
         jobs = list(jobs)
@@ -235,17 +242,18 @@ class WorkerSteps:
 
     def _wait(self, call: Call) -> Procedure:
         yield from self.ask(call)
-        return self._signal(call)
+        return self._outcome(call)
 
     def _first(self, calls: list[Call]) -> Procedure:
         for call in calls:
             call.receiver = calls[0].receiver
         first = yield self.conductor.ask(*calls)
-        return Signal(first.name, self._signal(first))
+        return Signal(first.name, self._outcome(first))
 
-    def _signal(self, call: Call) -> Any:
+    def _outcome(self, call: Call) -> Any:
         if call.stored.state == "failed":
-            call.error = SignalTimeout(" or ".join(one.name for one in call.rivals))
+            names = " or ".join(one.name for one in call.rivals)
+            call.error = MessageTimeout(call.name) if call.kind == "message" else SignalTimeout(names)
             raise call.error
         return ANYTHING.decode(call.stored.value or "null")
 

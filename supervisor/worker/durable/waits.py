@@ -1,9 +1,10 @@
-"""What a run waits for: times, signals, gathered jobs, the time limits of asyncio, and pauses between tries of a step.
+"""What a run waits for: times, signals, messages, gathered jobs, time limits of asyncio, and pauses between tries.
 
 While other branches keep the job in its worker, these waits end in place: the database is asked when a time has come,
-and a few times a second for signals and jobs.
+and a few times a second for all others.
 
-Always true: waits that are over are reported in the order in which they ended, however late the job looks.
+Always true: waits that are over are reported in the order in which they ended, however late the job looks. Nothing
+is reported behind a message: the handler may cancel what is left, once it has seen that one.
 
 Elsewhere: when the job leaves its worker (onward.py); the statements (db/schema/functions/057_steps.sql).
 """
@@ -105,6 +106,8 @@ class Waits:
         found: list[tuple[Call, WaitAnswer]] = []
         if self.open and not timers_only:
             found, self._known = self._known, []
+            if (found or self._timer_is_due) and any(call.kind == "message" for call in self.open):
+                found, self._look_at = [], 0.0  # a message may have come first, and only a look offers it
             if self._look_at <= time.monotonic() and not found:
                 found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
         now = time.monotonic()
@@ -121,7 +124,15 @@ class Waits:
                     self._journal.begin(call)
                 call.ends(state, value, call.took_s + now - call.asked_at, _PASSED if isinstance(call, Timer) else None)
                 over.append(call)
+            if call.kind == "message":
+                self._look_at = 0.0  # for those behind it, and for other waits for its topic
+                break
         return over
+
+    @property
+    def _timer_is_due(self) -> bool:
+        now = time.monotonic()
+        return any(call.due <= now for call in self.timers)
 
     async def _look(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
         await self._notes.flush()  # gathered jobs are written to the row of their step

@@ -171,6 +171,7 @@ class _Trial:
         self._deaths = list(cuts.deaths)
         self._drains = sorted(cuts.drains)
         self._plan = DeathPlan()
+        self._sender = world.Sender()
         self._unsent = dict(zip(world.LATE_SIGNALS, cuts.signals, strict=True))
 
     def do(self, answer):
@@ -240,10 +241,12 @@ class _Trial:
             self.do(retry_jobs(self.conn, [job_id]))
         for name in [name for name, after in self._unsent.items() if after <= self.runs]:
             self._send(name)
+        if self.runs >= self._cuts.signals[0]:
+            self._sender.answer(self._rows)
 
     def _something_happens(self):
-        """Let time pass, or else send a signal. False if neither is left to do."""
-        if self._carry_out(_time_passes()):
+        """Let time pass, or else send messages or a signal. False if none of these is left to do."""
+        if self._carry_out(_time_passes()) or self._sender.answer(self._rows):
             return True
         if self._unsent:
             self._send(next(iter(self._unsent)))

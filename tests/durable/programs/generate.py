@@ -6,7 +6,17 @@ from typing import NamedTuple
 
 from tests.durable.programs.tree import ALWAYS, Node, Program, is_defined, raises
 
-_LEAVES = {"step": 12, "transaction": 3, "sleep": 3, "wait": 2, "first": 1, "children": 0.6, "dawdle": 4, "again": 1}
+_LEAVES = {
+    "step": 12,
+    "transaction": 3,
+    "sleep": 3,
+    "wait": 2,
+    "first": 1,
+    "children": 0.6,
+    "dawdle": 4,
+    "again": 1,
+    "receive": 2,
+}
 _NESTED = {"loop": 1.5, "if": 1, "try": 4, "together": 5, "pool": 1.5}
 _ASYNC = {"task": 1.2, "race": 2, "as_completed": 1, "timeout": 2}
 _MOST_STEPS = 14
@@ -68,7 +78,7 @@ class _Generator:
     def statement(self, place):
         kinds = dict(_LEAVES)
         if self.previous:
-            del kinds["first"]
+            del kinds["first"], kinds["receive"]
         if place.depth < 3 and self.steps < _MOST_STEPS and self.chance((0.55, 0.3, 0.2)[place.depth]):
             kinds = _NESTED if self.plain else _NESTED | _ASYNC
         [kind] = self.rng.choices(list(kinds), list(kinds.values()))
@@ -128,6 +138,11 @@ class _Generator:
         none_comes = set(signals) == {"never", "nor this"}
         timeout = "SHORT" if none_comes else self.rng.choice([None, "LONG", "SHORT"])
         return self.node("first", signals=signals, timeout=timeout)
+
+    def receive_(self, place):
+        self.steps += 2 * place.times
+        how = self.rng.choice([None, "impatient"] if self.plain else [None, "impatient", "limited", "raced"])
+        return self.node("receive", how=how, shared=not place.racing)
 
     def children_(self, place):
         self.steps += 2 * place.times

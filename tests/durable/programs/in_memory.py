@@ -6,6 +6,7 @@ occur if the job has overcome it, since an error that ends an attempt is tried a
 
 import asyncio
 import inspect
+from collections import Counter
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -62,7 +63,7 @@ def plainly(source):
         world.tasks.clear()
 
     ledger, job = Ledger(), _stand_in(source)(None)
-    world = World(job, ledger, {"trial": "memory"})
+    world = _InMemory(job, ledger, {"trial": "memory"})
     result, error = _run(function_of(source, _SHORT_S, None), job, world, finish)
     return ledger.events(), job.rows, result, error
 
@@ -106,7 +107,16 @@ class _Effects(Ledger):
             self.effects.append(Effect(event.label, event.value, patient.scope.get()))
 
 
-class _OracleWorld(World):
+class _InMemory(World):
+    """The next message is always there."""
+
+    def _receive(self, job, topic):
+        return job.receive(topic)
+
+    impatient = impatient_plain = limited = raced = _receive
+
+
+class _OracleWorld(_InMemory):
     def __init__(self, job, ledger, overcome):
         super().__init__(job, ledger, {"trial": "memory"})
         self._overcome = overcome
@@ -134,6 +144,7 @@ class _Job:
         self.rows = []
         self.world = None
         self._seen = seen
+        self._received = Counter()
 
     def step_key(self, name):
         return None
@@ -166,6 +177,10 @@ class _Job:
         name = seen if seen in sent else sent[0]
         return _First(self.world.signal(name), name)
 
+    async def receive(self, topic):
+        self._received[topic] += 1
+        return self._received[topic] - 1
+
     async def gather(self, name, jobs):
         children = [job.payload for job in jobs]
         if any(child["fails"] for child in children):
@@ -186,7 +201,7 @@ def _blocking(method):
 
 
 class _PlainJob(_Job):
-    step, sleep, gather = map(_blocking, (_Job.step, _Job.sleep, _Job.gather))
+    step, sleep, gather, receive = map(_blocking, (_Job.step, _Job.sleep, _Job.gather, _Job.receive))
     wait_for, wait_for_first = map(_blocking, (_Job.wait_for, _Job.wait_for_first))
 
 

@@ -46,6 +46,7 @@ class Batch:
         self._added = {}
         self._unsent = []
         self._retried = {}
+        self._sender = world.Sender()
         db.execute(world.TABLE)
 
     def close(self):
@@ -60,7 +61,8 @@ class Batch:
             self._added[job] = number, source, trial
 
     def send_signals(self, conn, *, early=False):
-        """Send the late signals whose time has come, or all of them."""
+        """Send the late signals whose time has come, or all of them. Send the messages that jobs wait for."""
+        self._sender.answer(lambda statement, *values: conn.execute(statement, values).fetchall())
         for one in [one for one in self._unsent if early or one[0] <= time.monotonic()]:
             signal(conn, f"{one[1]} {one[2]}", one[2])
             self._unsent.remove(one)

@@ -168,6 +168,12 @@ class _Writer:
         with self.suite("except SignalTimeout:"):
             self.line(f'{seen}"timeout"))')
 
+    def receive_(self, node, at):
+        """The handler's own branch has one topic for all. Whether a cancelled branch has received is open."""
+        topic = '"main"' if node["shared"] and at.branch == "main" else at.label(node)
+        call = f"w.{node['how']}{'_plain' * self.plain}(job, {topic})" if node["how"] else f"job.receive({topic})"
+        self.line(f"{at.x} = mix({at.x}, w.saw({at.label(node)}, {self.await_}{call}))")
+
     def children_(self, node, at):
         child = f"w.child({at.label(node, '/{k}')}, {at.x}, {_fails(node) or 0})"
         jobs = f"[{child} for k in range({node['count'] or 0})]"

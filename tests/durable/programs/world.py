@@ -15,6 +15,7 @@ import random
 import threading
 import time
 import zlib
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -96,6 +97,27 @@ def ledger_of(trial):
     return ledgers.get(trial) or FileLedger(trial)
 
 
+class Sender:
+    """Sends the next two messages of each topic for which a job waits in vain. Release 0.2.0 has no table of them."""
+
+    ASKED = """
+        select distinct s.job_id, s.name from supervisor.step s
+         where s.kind = 'message' and s.state = 'waiting'
+           and (s.job_id, s.name) not in (select job_id, topic from supervisor.message where not taken)"""
+
+    def __init__(self):
+        self._sent = Counter()
+
+    def answer(self, rows):
+        """*rows* runs a statement and returns its rows. Returns whether any job had waited."""
+        asked = rows(self.ASKED) if rows("select from supervisor.step where kind = 'message' limit 1") else []
+        for job, topic in asked:
+            for _ in range(2):
+                [(refusal,)] = rows("select supervisor.try_send(%s, %s, %s)", job, topic, str(self._sent[job, topic]))
+                self._sent[job, topic] += refusal is None
+        return bool(asked)
+
+
 class World:
     """The `w` of one run of a program."""
 
@@ -159,6 +181,38 @@ class World:
 
     def child(self, label, x, fails):
         return NewJob("program.child", {"trial": self.trial, "label": label, "x": x, "fails": fails}, max_crashes=1000)
+
+    # ---- ways to get the next message of a topic. The messages of each topic are 0, 1, 2, ...
+
+    async def impatient(self, job, topic):
+        with suppress(TimeoutError):
+            return await job.receive(topic, timeout=self.arguments["short_s"])
+        return await job.receive(topic)
+
+    def impatient_plain(self, job, topic):
+        with suppress(TimeoutError):
+            return job.receive(topic, timeout=self.arguments["short_s"])
+        return job.receive(topic)
+
+    async def limited(self, job, topic):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self.arguments["short_s"]):
+                return await job.receive(topic)
+        return await job.receive(topic)
+
+    async def raced(self, job, topic):
+        """Two tasks wait for the topic, and only one may take a message."""
+
+        async def get():
+            return await job.receive(topic)
+
+        tasks = [asyncio.create_task(get()) for _ in range(2)]
+        try:
+            [winner], _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+        return winner.result()
 
     # ---- what differs from run to run
 

@@ -118,11 +118,16 @@ $fn$;
 
 -- wait_end: how and when the wait of a step has ended. Internal.
 --
--- Returns  state: done (value is that of the signal), failed (its time has passed without the signal), or null: it goes on.
+-- Returns  state: done (value is that of the signal or the message), failed (its time has passed without one), or null:
+--          it goes on.
 -- Signals  The first signal of a name counts, also if it was sent before the wait. One that came too late does not count,
 --          however late the job looks.
+-- Messages A wait has the one that is offered to it (offer_messages). While another wait has one that came in time, it
+--          goes on: that one may come back, or the next one may be in time too.
 create or replace function {schema}.wait_end(p_step {schema}.step, p_now timestamptz, out state text, out value json, out at timestamptz)
 language plpgsql stable {pinned_joins} as $fn$
+declare
+    v_offered_to integer;
 begin
     if p_step.signal is not null then
         if p_step.value is not null then  -- the signal was handed to the step
@@ -131,6 +136,12 @@ begin
         else
             select g.value, greatest(g.sent_at, p_step.began_at) into value, at
               from {schema}.signal g where g.name = p_step.signal and g.expires_at > p_step.began_at;
+        end if;
+    elsif p_step.kind = 'message' then
+        select m.step, case when m.step = p_step.number then m.value end, m.sent_at into v_offered_to, value, at
+          from {schema}.message m where m.job_id = p_step.job_id and m.topic = p_step.name and not m.taken and m.step is not null;
+        if v_offered_to <> p_step.number and at <= coalesce(p_step.until, 'infinity') then
+            return;
         end if;
     elsif p_step.jobs is not null and not {schema}.any_left(p_step.jobs) then
         at := coalesce(p_step.ended_at, p_now);
@@ -166,8 +177,8 @@ $fn$;
 
 -- await_steps: say in which steps a running job waits now, and learn which of these waits are over.
 --
--- Params   p_session, p_id, p_claims: the run. Arrays of one length: names, numbers, places, kinds (sleep, signal, jobs),
---          origins, signals. untils or fors_s: when the wait ends at the latest; both null: never. These two count
+-- Params   p_session, p_id, p_claims: the run. Arrays of one length: names, numbers, places, kinds (sleep, signal, jobs,
+--          message), origins, signals. untils or fors_s: when the wait ends at the latest; both null: never. These two count
 --          only when a wait begins, or begins anew after it has failed.
 -- Others   Steps that are not named no longer wake the job.
 -- Returns  for each wait its position in the arrays, and ends, value, ago_s and left_s as in journal_of. One row with the
@@ -202,6 +213,9 @@ begin
            until = case when s.state = 'woken' then coalesce(s.until, excluded.until) else excluded.until end,
            value = case when s.state = 'woken' then s.value end
      where s.state <> 'waiting';
+    if 'message' = any (p_kinds) then
+        perform {schema}.offer_messages(p_id, p_names, p_numbers);
+    end if;
     return query
     select w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8, extract(epoch from s.until - v_now)::float8
       from unnest(p_names, p_numbers) with ordinality as w (name, number, nth)
@@ -222,6 +236,7 @@ begin
         return false;
     end if;
     perform {schema}.cancel_gathered(p_id);
+    perform {schema}.forget_received(p_id);
     delete from {schema}.step s where s.job_id = p_id;
     update {schema}.job j set payload = p_payload::jsonb, headers = j.headers || p_headers::jsonb where j.id = p_id;
     return true;
@@ -244,6 +259,7 @@ begin
         return;
     end if;
     perform {schema}.drop_given_up(p_ids);
+    perform {schema}.forget_received(x.job_id) from (select distinct m.job_id from {schema}.message m where m.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
     with gone as materialized (
         delete from {schema}.step s where s.job_id = any (p_ids) returning s.*)

@@ -19,7 +19,8 @@ $fn$;
 -- That release finds a step by its name and by how often the name has come, and knows nothing else of the journal.
 create or replace function {schema}.beyond_previous(p_id bigint) returns text
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
-    select case when bool_or(s.origin !~ '^([^ ]+ ){3}$') then 'has steps in several tasks or threads'
+    select case when bool_or(s.kind = 'message') then 'receives messages'
+                when bool_or(s.origin !~ '^([^ ]+ ){3}$') then 'has steps in several tasks or threads'
                 when bool_or(s.name = {timer_step} or s.seen = 0) or count(*) filter (where s.state = 'waiting') > 1
                     then 'has a time limit, a cancelled step or several waits at once'
                 when bool_or(s.state = 'failed' and s.kind in ('step', 'transaction') and s.again is null)

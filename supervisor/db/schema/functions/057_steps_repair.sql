@@ -87,7 +87,7 @@ $fn$;
 --
 -- Sooner   Of its sleeps and pauses, the one that ends first ends at p_at at the latest. Time limits stay as they are: to
 --          end one would fail a wait.
--- Later    No signal and no gathered job makes it due before p_at.
+-- Later    No signal, message or gathered job makes it due before p_at.
 create or replace function {schema}.move_waits(p_id bigint, p_at timestamptz) returns void
 language plpgsql as $fn$
 begin
@@ -101,7 +101,7 @@ begin
 end
 $fn$;
 
--- forget_steps: let a dead or cancelled job begin again at a step. Internal.
+-- forget_steps: let a dead or cancelled job begin again at a step. The messages of forgotten steps wait again. Internal.
 --
 -- Params   p_from: as in named_step; null: the first one.
 create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
@@ -112,7 +112,9 @@ begin
     if p_from is not null then
         v_place := ({schema}.named_step(p_id, p_from, false)).place;
     end if;
-    delete from {schema}.step s where s.job_id = p_id and s.place >= v_place;
+    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place >= v_place returning s.name, s.number, s.kind)
+    update {schema}.message m set taken = false, step = null
+     where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
     perform {schema}.drop_gathered(p_id);
 end
 $fn$;

@@ -1,8 +1,8 @@
 -- How a job that waits in its steps is woken.
 --
---   a signal, the end of a gathered job --note--> pass_steps --> due now
+--   a signal, a message, the end of a gathered job --note--> pass_steps --> due now
 --
--- What must hold   While a job waits that could go on, there is a note: a signal and the end of a gathered job leave
+-- What must hold   While a job waits that could go on, there is a note: each of these three leaves
 --                  one, and so does the job itself when it begins to wait. Whichever commits last is checked after both.
 --                  A wait reads its signal from the table signal, however old that is. Before a signal leaves the table,
 --                  it is handed to the waits for which it came in time (hand_signal).
@@ -10,7 +10,7 @@
 
 -- waits_until: when a job that waits in its steps is due; null if it does not wait. Internal; called by move.
 --
--- Notes    If it waits for a signal or for jobs, this leaves a note: one of these may have come before the job was
+-- Notes    If it waits for more than a time, this leaves a note: one of these may have come before the job was
 --          ready to go on.
 create or replace function {schema}.waits_until(p_id bigint) returns timestamptz
 language plpgsql {pinned_scans} as $fn$
@@ -37,8 +37,8 @@ begin
 end
 $fn$;
 
--- pass_steps: resume the jobs whose signal has come, or whose gathered jobs have all ended. Internal; called by
--- pass_notes.
+-- pass_steps: resume the jobs whose signal or message has come, or whose gathered jobs have all ended. Internal; called
+-- by pass_notes.
 --
 -- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
@@ -71,7 +71,9 @@ begin
             with over as materialized (
                 select s.name, s.number from {schema}.step s
                  where s.job_id = r.job_id and s.state = 'waiting'
-                   and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs))),
+                   and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs)
+                        or s.kind = 'message' and exists (select from {schema}.message m
+                                                           where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))),
             -- The sender of a signal may have locked a wait, and may keep its transaction open for long.
             free as materialized (
                 select f.name, f.number from over o

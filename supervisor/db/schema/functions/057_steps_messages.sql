@@ -1,0 +1,146 @@
+-- Messages to a job.
+--
+--   send --> waiting --offer_messages--> offered to a step --the step is stored as done--> taken
+--               ^                           |
+--               '--the step is cancelled----'
+--
+-- What must hold   The row of the step decides whether a message is received, so that commits together with the step.
+--                  settle_offers copies the decision to the message, before the next offer and before steps are deleted.
+--                  Only the first waiting message of a topic is offered, so one that comes back is still the first.
+--                  A sender locks nothing. It leaves a note, which wakes the job (057_steps_waking.sql).
+-- Rights           those of the caller, unless a function says otherwise.
+
+-- is_received: whether the job has received a message. Internal.
+--
+-- Rights   those of its owner.
+create or replace function {schema}.is_received(p_message {schema}.message) returns boolean
+language sql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+    select p_message.taken or p_message.step is not null and exists (
+        select from {schema}.step s
+         where s.job_id = p_message.job_id and s.name = p_message.topic and s.number = p_message.step
+           and s.state = 'done' and s.seen is distinct from 0)
+$fn$;
+
+-- settle_offers: mark each offered message of a job as taken, or let it wait again. Internal; the caller has locked the job.
+--
+-- Index    message_offered.
+create or replace function {schema}.settle_offers(p_id bigint) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    update {schema}.message m
+       set (taken, step) = (select r.yes, case when r.yes then m.step end from {schema}.is_received(m) as r (yes))
+     where m.job_id = p_id and not m.taken and m.step is not null;
+end
+$fn$;
+
+-- offer_messages: offer the first message of each topic to the first wait for which it came in time. Internal; called by
+-- await_steps.
+--
+-- Index    step_pkey, message_waiting.
+create or replace function {schema}.offer_messages(p_id bigint, p_names text[], p_numbers integer[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    perform {schema}.settle_offers(p_id);
+    update {schema}.message m set step = o.number
+      from (select distinct on (s.name) s.number, first.id
+              from unnest(p_names, p_numbers) as w (name, number)
+              join {schema}.step s on s.job_id = p_id and s.name = w.name collate "C" and s.number = w.number
+             cross join lateral (select x.id, x.sent_at from {schema}.message x
+                                  where x.job_id = p_id and x.topic = s.name and not x.taken
+                                  order by x.topic, x.id limit 1) first
+             where s.kind = 'message' and first.sent_at <= coalesce(s.until, 'infinity')
+             order by s.name, s.place) o
+     where m.job_id = p_id and m.id = o.id;
+end
+$fn$;
+
+-- forget_received: remove the messages that a job has received. Internal; the caller is about to delete all of its steps.
+create or replace function {schema}.forget_received(p_id bigint) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    perform {schema}.settle_offers(p_id);
+    delete from {schema}.message m where m.job_id = p_id and m.taken;
+end
+$fn$;
+
+-- prune_messages: check a short batch of messages, and remove those that no job needs. Internal; called by prune.
+--
+-- Stays    every message of a job that may still run. One that a done job has not received stays with the job's payload.
+-- Returns  how many were checked.
+create or replace function {schema}.prune_messages(p_limit integer) returns integer
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now   timestamptz := clock_timestamp();
+    v_count integer;
+begin
+    with due as materialized (
+        select m.job_id, m.id,
+               exists (select from {schema}.job j where j.id = m.job_id offset 0)
+               or exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0)
+               or exists (select from {schema}.history h where h.id = m.job_id and h.payload is not null offset 0) as stays
+          from {schema}.message m where m.check_at < v_now order by m.check_at limit p_limit for update of m skip locked),
+    kept as (
+        update {schema}.message m set check_at = v_now + interval '1 day'
+          from due d where d.stays and m.job_id = d.job_id and m.id = d.id),
+    gone as (
+        delete from {schema}.message m using due d where not d.stays and m.job_id = d.job_id and m.id = d.id)
+    select count(*) into v_count from due;
+    return v_count;
+end
+$fn$;
+
+-- try_send: do what send does, but leave the caller's transaction usable if the job takes no message.
+--
+-- Returns  null if the message was added. Otherwise why not: done, dead, cancelled, unknown or full.
+-- Rights   those of its owner, as an enqueue.
+create or replace function {schema}.try_send(p_job bigint, p_topic text, p_value json default 'null') returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_status text;
+begin
+    if p_topic is null or octet_length(p_topic) not between 1 and 512 then
+        raise exception 'the topic of a message must have 1 to 512 bytes' using errcode = '22023';
+    end if;
+    perform {schema}.check_value(p_value);
+    -- One statement reads all tables, because the job may move between them.
+    v_status := (select coalesce((select 'living' from {schema}.job j where j.id = p_job),
+                                 (select d.status::text from {schema}.dead_letter d where d.id = p_job),
+                                 (select 'done' from {schema}.history h where h.id = p_job limit 1), 'unknown'));
+    if v_status <> 'living' then
+        return v_status;
+    end if;
+    -- Counting takes long, and ids that lie close together make it needless.
+    if (select max(m.id) - min(m.id) + 1 from {schema}.message m where m.job_id = p_job) >= {max_messages} then
+        if (select count(*) from {schema}.message m where m.job_id = p_job and not m.taken) >= {max_messages} then
+            return 'full';
+        end if;
+    end if;
+    insert into {schema}.message (job_id, topic, value) values (p_job, p_topic, coalesce(p_value, 'null'));
+    insert into {schema}.gate_note (gate, key) values ({step_gate}, 'j:' || p_job);
+    perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many messages
+    return null;
+end
+$fn$;
+
+-- send: send a message to a queued or running job. For every language:
+--
+--     select supervisor.send(17, 'reply', '{"text": "yes"}');
+--
+-- The message counts when the caller's transaction commits. A job that waits for the topic goes on at once.
+--
+-- Params   p_value: what receive returns.
+-- Errors   55000 if the job has ended or is unknown; 54000 if too many messages wait for it.
+-- Rights   as try_send.
+create or replace function {schema}.send(p_job bigint, p_topic text, p_value json default 'null') returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_why text := {schema}.try_send(p_job, p_topic, p_value);
+begin
+    if v_why = 'full' then
+        raise exception 'job % has % messages that it has not received, the most: send more when it has caught up',
+                        p_job, {max_messages} using errcode = '54000';
+    elsif v_why is not null then
+        raise exception 'job % is %: only a queued or running job takes messages', p_job, v_why using errcode = '55000';
+    end if;
+end
+$fn$;
