@@ -179,6 +179,28 @@ def test_a_time_limit_that_has_fired_fires_again_however_soon_its_block_ends(sta
     assert stage.play(order).done() == ["refund"]
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_limit_that_was_kept_stays_kept_although_its_branch_has_no_step_after_it(stage, is_first):
+    async def order(job: Job):
+        async def rest():
+            await job.sleep("rest", DAY)
+            await job.sleep("more", DAY)
+
+        if not is_first:
+            await job.step("begin", int)
+        resting = asyncio.create_task(rest())
+        try:
+            async with asyncio.timeout(turned(job, 60, 0.001)):
+                await asyncio.sleep(turned(job, 0, 0.1))
+            seen = "in time"
+        except TimeoutError:
+            seen = "late"
+        await resting
+        return seen
+
+    assert stage.play(order).result == "in time"
+
+
 async def in_block(awaitable, seconds):
     async with asyncio.timeout(seconds):
         return await awaitable

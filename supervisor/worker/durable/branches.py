@@ -152,6 +152,8 @@ class Branch:
     """By the count of `Tree.moves`."""
     last_place = 0
     """The place of the latest step that it has asked for."""
+    in_time_at: int | None = None
+    """How many calls it had made when it last kept a time limit, in a run that had caught up."""
     keys: dict[str, str] | None = None
     """The keys that it has taken for steps that come next, by their names."""
 

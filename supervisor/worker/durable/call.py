@@ -213,9 +213,11 @@ class Timer(Call):
     def cancel(self) -> None:
         """The limit no longer applies."""
         self.handle.cancel()
-        tree = self.branch.tree
-        if tree.timers.pop(self, self) is self and tree.conductor is not None:
-            tree.conductor.cancel(self)
+        tree, conductor = self.branch.tree, self.branch.tree.conductor
+        if not self.delivered and (conductor is None or (conductor.loaded and conductor.journal.wanted is None)):
+            self.branch.in_time_at = self.branch.lineage.calls
+        if tree.timers.pop(self, self) is self and conductor is not None:
+            conductor.cancel(self)
 
 
 class NoTime(Timer):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
-from supervisor.worker.durable.call import Unsure
+from supervisor.worker.durable.call import BranchEnd, Unsure
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
@@ -97,5 +97,16 @@ class Onward:
         return True
 
     def _leave(self, outcome: Outcome) -> bool:
+        self._note_limits_kept()
         self._of.halt(Waiting(), outcome)
         return True
+
+    def _note_limits_kept(self) -> None:
+        """Nothing shows that a branch was in time if it has made no call since. So store an event that no run asks for.
+
+        A later run passes over it only when all branches rest, and until then no new time limit fires (stuck.py).
+        """
+        of, tree = self._of, self._of.tree
+        if any(one.in_time_at == one.lineage.calls for one in (tree.root, *list(tree.others))):
+            of.journal.see(rested := BranchEnd(tree.root))
+            of.notes.add(rested)
