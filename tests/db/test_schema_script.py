@@ -19,6 +19,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from supervisor.db import statements
 from supervisor.db.embedded.installation import find_programs, server_account
+from supervisor.db.schema import late_indexes
 from supervisor.db.schema.migrate import COLUMN, TABLE, known_version, migrate, version_of
 from supervisor.db.schema.script import script
 from supervisor.runtime.version import VERSION, older, older_in_sql
@@ -103,7 +104,7 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
     for text in (TABLE, COLUMN, "alter table {schema}.migration add column roles text"):
         made.execute(statements.render(text, "supervisor"))
     for name, text in statements.scripts("schema/migrations")[:since]:
-        made.execute(statements.render(text, "supervisor"))
+        made.execute(statements.render(late_indexes.in_transaction(text), "supervisor"))
         row = [version_of(name), name, roles.prefix]
         made.execute("insert into supervisor.migration (version, name, roles) values (%s, %s, %s)", row)
 
