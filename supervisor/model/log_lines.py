@@ -14,12 +14,12 @@ import time
 from collections import deque
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
+from json.encoder import encode_basestring_ascii
 from typing import Any, Final, NamedTuple
 
 MOST_LINES: Final = 200
 MOST_BYTES: Final = 64 * 1024
 LEAST_BYTES: Final = 4 * 1024
-_OF_EVERY_LINE: Final = frozenset({"timestamp", "level", "logger", "event", "exception"})
 
 
 class LogLine(NamedTuple):
@@ -43,6 +43,8 @@ class LogLine(NamedTuple):
 class Excerpt:
     """Collects the lines of one run. Its text has at most *most_bytes*, and one line a quarter of them."""
 
+    __slots__ = ("_first", "_last", "_most_bytes", "_numbers")
+
     def __init__(self, most_bytes: int = MOST_BYTES) -> None:
         self._most_bytes = most_bytes
         self._numbers = itertools.count(1)
@@ -57,6 +59,9 @@ class Excerpt:
 
     def text(self) -> tuple[int, str]:
         """How many lines were added, and those that are kept as a JSON array."""
+        if len(self._first) == 1:  # most runs log one line
+            number, text = self._first[0]
+            return number, f"[{text}]"
         lines = sorted([*self._first, *self._last.copy()])
         texts = [text for _, text in lines]
         first = _fitting(texts, self._most_bytes // 2)
@@ -77,17 +82,22 @@ def _fitting(texts: Iterable[str], room: int) -> list[str]:
 
 def _written(number: int, line: Mapping[str, Any], most_bytes: int) -> str:
     """A line as JSON of at most *most_bytes*. If it is longer, its parts are cut until it fits."""
-    head = [number, round(time.time(), 3)]
-    texts = [str(line.get(name, "")) for name in ("level", "logger", "event", "exception")]
-    fields = {name: value for name, value in line.items() if name not in _OF_EVERY_LINE}
-    written, chars = json.dumps([*head, *texts, fields]), most_bytes
+    fields = dict(line)
+    fields.pop("timestamp", None)
+    texts = [str(fields.pop(name, "")) for name in ("level", "logger", "event", "exception")]
+    head = f"{number}, {time.time_ns() // 1_000_000}e-3"
+    written, chars = _array(head, texts, fields), most_bytes
     if len(written) > most_bytes:
         as_text = json.dumps(fields, ensure_ascii=False)
         while len(written) > most_bytes:
             chars //= 2
             short = fields if len(as_text) <= chars else {"fields": _cut(as_text, chars)}
-            written = json.dumps([*head, *(_cut(text, chars) for text in texts), short])
+            written = _array(head, [_cut(text, chars) for text in texts], short)
     return written
+
+
+def _array(head: str, texts: Iterable[str], fields: Mapping[str, Any]) -> str:
+    return f"[{head}, {', '.join(map(encode_basestring_ascii, texts))}, {json.dumps(fields) if fields else '{}'}]"
 
 
 def _cut(text: str, chars: int) -> str:

@@ -24,20 +24,23 @@ Elsewhere: the writer thread (log_writer.py); limits on repeated events (log_thr
 from __future__ import annotations
 
 import atexit
+import json
 import logging
 import multiprocessing.util
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any, Final, Literal, TextIO
 
 from supervisor.runtime.console_line import ConsoleLine
 from supervisor.runtime.lean_structlog import structlog
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
-from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask
+from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, may_hold_password
 from supervisor.runtime.short_line import ShortLine
 
 __all__ = [
@@ -67,7 +70,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 FieldSource = Callable[[], Mapping[str, Any]]
 Keep = Callable[[Any, Mapping[str, Any]], None]
 
-_ORDER: Final = ("timestamp", "level", "event")
+_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {
     "message",
     "asctime",
@@ -154,7 +157,7 @@ def configure(
     if _lines is not None:
         _lines.close()
     if format == "json" or (format == "auto" and not terminal):
-        _renderer = structlog.processors.JSONRenderer(default=_plain, ensure_ascii=False)
+        _renderer = _as_json
     elif format == "short" or (format == "auto" and level != "debug"):
         _renderer = ShortLine(colors=terminal and not os.environ.get("NO_COLOR"))
     else:
@@ -234,10 +237,18 @@ def dropped_lines() -> int:
     return 0 if _lines is None else _lines.dropped
 
 
+def _plain(value: Any) -> str:
+    return mask(repr(value))
+
+
+def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:
+    return _encode(fields)
+
+
+_encode = json.JSONEncoder(default=_plain, ensure_ascii=False).encode
 _lines: LogWriter | None = None
 _least = logging.INFO
-_renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = structlog.processors.JSONRenderer()
-_stamp = structlog.processors.TimeStamper(fmt="iso", utc=True)
+_renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_json
 atexit.register(flush)
 
 
@@ -261,9 +272,10 @@ class _StandardLibrary(logging.Handler):
             fields["logger"] = record.name
             if record.exc_info:
                 fields["exc_info"] = record.exc_info
-            for key, value in vars(record).items():  # the fields of `extra=`
-                if key not in _STANDARD:
-                    fields.setdefault(key, value)
+            if not _STANDARD.issuperset(vars(record)):
+                for key, value in vars(record).items():  # the fields of `extra=`
+                    if key not in _STANDARD:
+                        fields.setdefault(key, value)
             if _lines is not None:
                 _lines.put(_render(fields))
         except Exception:  # an argument's __str__ failed: lose this record, but do not fail the caller
@@ -277,14 +289,18 @@ def _dropped_notice(lines: int) -> str:
 def _render(fields: MutableMapping[str, Any]) -> str:
     """One line of *fields*. Tracebacks become text first, so that the passwords in them are hidden too."""
     try:
-        fields = _stamp(None, "", fields)
-        fields = structlog.processors.format_exc_info(None, "", fields)
-        ordered = {key: fields[key] for key in _ORDER if key in fields} | dict(fields)
-        for key, value in _bound_fields().items():
-            ordered.setdefault(key, value)
-        clean = {key: _clean(key, value) for key, value in ordered.items()}
+        fields["timestamp"] = _now()
+        if "exc_info" in fields:
+            fields = structlog.processors.format_exc_info(None, "", fields)
+        # A field keeps the place of its first mention, and the value of its last.
+        clean = {"timestamp": None, "level": None, "event": None, **fields, **_bound_fields(), **fields}
+        if "event" not in fields:
+            del clean["event"]
+        if not _harmless(clean):
+            clean = {key: _clean(key, value) for key, value in clean.items()}
+            fields = {key: clean[key] for key in fields}
         if _keep is not None and (owner := _bound.get()[1]) is not None:
-            _keep(owner, {key: clean[key] for key in fields})
+            _keep(owner, fields)
         line = _renderer(None, "", clean)
         if len(line) > MAX_LINE:
             kept: dict[str, Any] = {
@@ -294,6 +310,24 @@ def _render(fields: MutableMapping[str, Any]) -> str:
     except Exception as error:  # the renderer failed
         line = _renderer(None, "", {"event": "log.failed", "level": "error", "error": type(error).__name__})
     return line if isinstance(line, str) else line.decode()
+
+
+def _now() -> str:
+    second, microseconds = divmod(time.time_ns() // 1_000, 1_000_000)
+    return f"{_second(second)}.{microseconds:06d}Z"
+
+
+@lru_cache(maxsize=1)
+def _second(since_epoch: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(since_epoch))
+
+
+def _harmless(fields: Mapping[str, Any]) -> bool:
+    """Whether `_clean` would change none of *fields*. Most lines are like that, and one look at all texts shows it."""
+    if not _SCALARS.issuperset(map(type, fields.values())) or not SECRET_KEYWORDS.isdisjoint(fields):
+        return False
+    texts = "\n".join([value for value in fields.values() if type(value) is str])
+    return len(texts) <= MAX_TEXT and not may_hold_password(texts)
 
 
 def _clean(key: str, value: Any, depth: int = 0) -> Any:
@@ -313,7 +347,3 @@ def _clean(key: str, value: Any, depth: int = 0) -> Any:
     except Exception as error:  # a handler may log its own types, and their __str__ may fail
         return f"<{type(value).__name__} whose text failed with {type(error).__name__}>"
     return text if length <= MAX_TEXT else text[:MAX_TEXT] + f"... [cut: {length} characters]"
-
-
-def _plain(value: Any) -> str:
-    return mask(repr(value))

@@ -17,6 +17,8 @@ from __future__ import annotations
 
 import json
 import os
+import select
+import stat
 import threading
 import time
 from collections.abc import Callable
@@ -24,6 +26,12 @@ from queue import SimpleQueue  # by name: gevent may replace it in its module la
 from typing import Final
 
 MAX_LINES: Final = 4_000
+# Waiting lines go in one write, as far as the system keeps that apart from what other processes write.
+_PIPE_BYTES: Final[int] = getattr(select, "PIPE_BUF", 512)
+_FILE_BYTES: Final = 256 * 1024
+# Each time that the thread wakes, it takes the interpreter from the handlers. So in a flood it lets lines gather.
+_FLOOD_LINES: Final = 5
+_FLOOD_PAUSE_S: Final = 0.01
 
 
 def _plain_notice(lines: int) -> str:
@@ -42,6 +50,7 @@ class LogWriter:
         self._fd = fd
         self._notice = notice
         self._file = _identity(fd)
+        self._at_once = _FILE_BYTES if stat.S_ISREG(os.fstat(fd).st_mode) else _PIPE_BYTES
         self._limit = limit
         self._closed = False
         self.dropped = 0
@@ -95,30 +104,41 @@ class LogWriter:
         self._closed = True
 
     def _run(self) -> None:
+        lines: list[bytes] = []
+        size = 0
         while True:
             item = self._queue.get()
+            missed = self.dropped - self._reported
+            if missed and isinstance(item, bytes) and self._queue.qsize() < self._limit // 2:
+                self._reported += missed
+                item = (self._notice(missed) + "\n").encode() + item
+            if lines and (isinstance(item, threading.Event) or size + len(item) > self._at_once):
+                self._write(lines)
+                lines, size = [], 0
             if isinstance(item, threading.Event):
                 item.set()
                 continue
-            missed = self.dropped - self._reported
-            if missed and self._queue.qsize() < self._limit // 2:
-                self._reported += missed
-                item = (self._notice(missed) + "\n").encode() + item
-            self._write(item)
+            lines.append(item)
+            size += len(item)
+            if self._queue.empty():
+                self._write(lines)
+                if len(lines) >= _FLOOD_LINES:
+                    time.sleep(_FLOOD_PAUSE_S)
+                lines, size = [], 0
 
-    def _write(self, data: bytes) -> None:
-        view = memoryview(data)
+    def _write(self, lines: list[bytes]) -> None:
+        view = memoryview(b"".join(lines))
         while view:
             try:
                 if _identity(self._fd) != self._file:
                     # A handler closed the descriptor, and its number now belongs to a database connection, perhaps.
-                    self.dropped += 1
+                    self.dropped += len(lines)
                     return
                 view = view[os.write(self._fd, view) :]
             except BlockingIOError:  # another process made the pipe non-blocking; this thread may wait
                 time.sleep(0.02)
             except OSError:  # closed pipe, full disk: there is no other place to report it
-                self.dropped += 1
+                self.dropped += len(lines)
                 return
 
 

@@ -288,6 +288,16 @@ _KEYED = re.compile(
 )
 
 
+def may_hold_password(text: str) -> bool:
+    """False if `mask` changes neither *text* nor any part of it. This is cheaper than to mask the parts."""
+    return "://" in text or "@" in text or _names_password(text) or any(map(text.__contains__, tuple(_known)))
+
+
+def _names_password(text: str) -> bool:
+    lowered = text.lower()
+    return "passw" in lowered or "pwd" in lowered or "secret" in lowered or "scram_" in lowered
+
+
 def mask(text: str) -> str:
     """*text* with every password hidden: in URLs, in key=value options, and those that `remember` knows."""
     if "://" in text:
@@ -298,8 +308,7 @@ def mask(text: str) -> str:
             pieces.append(_mask_authority(text[start:limit], text[max(0, start - 40) : start].lower()))
             last = limit
         text = "".join(pieces) + text[last:]
-    lowered = text.lower()
-    if "passw" in lowered or "pwd" in lowered or "secret" in lowered or "scram_" in lowered:
+    if _names_password(text):
         text = _KEYED.sub(lambda match: match["name"] + HIDDEN, text)
     if "@" in text:
         text = _BARE.sub(lambda match: f"{match[1]}:{HIDDEN}@", text)

@@ -37,6 +37,8 @@ log = get_logger("worker")
 class _Call:
     """One call of a handler that has logged. The jobs of a batch all get its lines, so they share the bytes."""
 
+    __slots__ = ("changed", "due", "excerpt", "runs", "shared")
+
     def __init__(self, runs: Sequence[Run]) -> None:
         self.runs = runs
         self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
@@ -46,7 +48,7 @@ class _Call:
 
 
 def _ended(runs: Sequence[Run]) -> bool:
-    return all(run.outcome is not None for run in runs)
+    return runs[0].outcome is not None and (len(runs) == 1 or all(run.outcome is not None for run in runs))
 
 
 class LogStore:

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
 
-from supervisor.db.arrays import numbers, texts
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.model.log_lines import LogLine, read_lines
 from supervisor.runtime.encryption import key_of, open_, seal
@@ -69,8 +69,8 @@ async def store_logs(
         claims=numbers(note.token for note in notes),
         attempts=numbers(note.attempt for note in notes),
         logged=numbers(note.logged for note in notes),
-        lines=texts(seal(note.lines) for note in notes),
-        calls=[note.call and note.call.id for note in notes],
+        lines=quoted(seal(note.lines) for note in notes),
+        calls=numbers(note.call and note.call.id for note in notes),
         members=numbers(job for jobs in calls.values() for job in jobs),
         member_calls=numbers(call for call, jobs in calls.items() for _ in jobs),
     )

@@ -1,7 +1,7 @@
 -- store_logs: store what runs have logged so far. See functions/056_logs.sql.
 select {schema}.store_logs(
     %(worker)s, %(for_s)s, %(most)s,
-    %(ids)s::bigint[], %(claims)s::bigint[], %(attempts)s::integer[], %(logged)s::bigint[], %(lines)b::text[],
+    %(ids)s::bigint[], %(claims)s::bigint[], %(attempts)s::integer[], %(logged)s::bigint[], %(lines)s::text[],
     %(calls)s::bigint[], %(members)s::bigint[], %(member_calls)s::bigint[])
 
 

@@ -16,8 +16,9 @@ create or replace function {schema}.store_logs(
 ) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_id     bigint;
-    v_erased bigint[] := '{}';
+    v_id      bigint;
+    v_deleted bigint[];
+    v_erased  bigint[] := '{}';
 begin
     perform pg_advisory_xact_lock_shared(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
     if cardinality(p_members) > 0 then
@@ -27,10 +28,11 @@ begin
             delete from {schema}.run_log l where l.job_id = any (p_members) and l.call_id = any (v_erased);
         end if;
     end if;
+    v_deleted := array(select x.id from {schema}.deleted_job x where x.id = any (p_ids));
     insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, call_id, worker, expires_at)
     select r.*, p_worker, clock_timestamp() + make_interval(secs => p_for_s)
       from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines, p_calls) as r (id, claims, attempt, logged, lines, call_id)
-     where not exists (select from {schema}.deleted_job x where x.id = r.id offset 0)
+     where r.id <> all (v_deleted)
        and (r.call_id is null or r.call_id <> all (v_erased))
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
