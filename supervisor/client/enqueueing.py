@@ -52,6 +52,8 @@ __all__ = [
 
 #: Above this many jobs, COPY is faster than one statement. It is possible only for jobs without keys and parents.
 COPY_ABOVE: Final = 2000
+#: From so many similar jobs on, what they have in common is sent once.
+_SHORT_FROM: Final = 20
 
 
 @overload
@@ -261,10 +263,9 @@ def _bulk(
 def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[EnqueueAnswer]) -> list[Enqueued]:
     """Return the answers for the caller. Raise UniqueConflict if a key was taken and the caller asked for the error."""
     if word == "raise":
-        taken = [(job.unique_key, job_id) for job, (job_id, created) in zip(jobs, answers, strict=True) if not created]
+        taken = [index for index, (_, created) in enumerate(answers) if not created]
         if taken:
-            key, job_id = taken[0]
-            raise UniqueConflict(key or "", job_id, len(taken) - 1)
+            raise UniqueConflict(jobs[taken[0]].unique_key or "", answers[taken[0]][0], len(taken) - 1)
     return list(map(Enqueued._make, answers))
 
 
@@ -285,7 +286,7 @@ def _all(jobs: Sequence[NewJob], last: NewJob | None) -> Sequence[NewJob]:
 def _carried(span: Sending, jobs: Sequence[NewJob], last: NewJob | None) -> tuple[Sequence[NewJob], NewJob | None]:
     if isinstance(jobs, SimilarJobs) and last is None:
         [first] = span.carried([jobs.first])
-        return SimilarJobs(first, jobs.payloads), None
+        return SimilarJobs(first, jobs.payloads, jobs.keys), None
     carried = span.carried(_all(jobs, last))
     return (carried, None) if last is None else (carried[:-1], carried[-1])
 
@@ -314,17 +315,19 @@ def _of_parts(jobs: Sequence[NewJob], last: NewJob | None, word: str, most: int)
 
 
 def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
-    """The bulk as JSON arrays of about *most* bytes.
+    """The bulk as JSON documents of about *most* bytes.
 
-    Jobs with unique keys go in one array: one statement takes all keys in the same order, so bulks cannot deadlock.
+    Jobs with unique keys go in one of them: one statement takes all keys in the same order, so bulks cannot deadlock.
     """
     keyed = any(job.unique_key is not None for job in variants(jobs))
     if keyed:
         most = MAX_DOCUMENT_BYTES
+    if isinstance(jobs, SimilarJobs) and len(jobs) >= _SHORT_FROM and _bytes(short := jobs.document(asked)) <= most:
+        return [short]
     parts: list[list[str]] = [[]]
     total = size = 0
     for element in elements(jobs, asked):
-        length = len(element) if element.isascii() else len(element.encode())
+        length = _bytes(element)
         if parts[-1] and size + length > most:
             parts.append([])
             size = 0
@@ -338,6 +341,10 @@ def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
             "jobs", f"are {total} bytes in one bulk, the limit is {MAX_DOCUMENT_BYTES}: send them in parts"
         )
     return [f"[{','.join(part)}]" for part in parts]
+
+
+def _bytes(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode())
 
 
 def _conflict_word(on_conflict: str | None) -> str:

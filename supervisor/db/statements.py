@@ -38,6 +38,7 @@ _PLACEHOLDER: Final = re.compile(r"\{(?:([a-z]+)\.)?([a-z_]+)\}")
 _SCHEMA_NAME: Final = re.compile(r"(?!pg_|information_schema$)[a-z_][a-z0-9_]{0,47}")
 
 
+@cache
 def check_schema(schema: str) -> str:
     """Return *schema*, or raise InvalidJob if the queue's schema cannot have this name."""
     if not _SCHEMA_NAME.fullmatch(schema):

@@ -24,7 +24,7 @@ from typing import (
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
-from supervisor.model.keys import filled, with_braces
+from supervisor.model.keys import filled, filled_many, with_braces
 from supervisor.model.new_job import NewJob, SimilarJobs, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
@@ -111,9 +111,10 @@ class BoundHandler(Generic[P]):
         does."""
         listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
         texts = self._owner.signature.encode_many(listed) if listed else []
-        jobs: Sequence[NewJob] = SimilarJobs(self._job(texts[0]), texts) if listed else []
-        if self._unfilled:
-            jobs = [self._job(text) for text in texts]
+        jobs: Sequence[NewJob] = []
+        if listed:
+            first = self._job(texts[0])
+            jobs = SimilarJobs(first, texts, filled_many(self._unfilled, texts, self._owner.arguments))
         return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:

@@ -18,7 +18,7 @@ import inspect
 import json
 import re
 import warnings
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
@@ -28,6 +28,7 @@ from pydantic_core import to_jsonable_python
 from supervisor.errors import InvalidJob
 from supervisor.model.options import KEYS
 from supervisor.model.payload import MAX_KEY_BYTES, encode
+from supervisor.model.payload_bulk import Columns
 
 Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
 """What is known of a handler's arguments, by name, as JSON. `default`: the value if the payload has none. `position`:
@@ -52,6 +53,28 @@ def filled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> dict[
     """
     values = json.loads(payload, parse_float=Decimal) if keys else {}
     return {option: _filled(option, key, values, arguments) for option, key in keys.items()}
+
+
+def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
+    """Do what `filled` does for each of *payloads*. Return for each of *keys* a list, in the order of the payloads."""
+    if isinstance(payloads, Columns):
+        lists = {option: made for option, key in keys.items() if (made := _by_column(key, payloads, arguments))}
+        if len(lists) == len(keys):
+            return lists
+    each = [filled(keys, payload, arguments) for payload in payloads] if keys else []
+    return {option: [one[option] for one in each] for option in keys}
+
+
+def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] | None:
+    """Fill *key* for all *payloads* at once. Return None unless all braces name a column, and each result is a key."""
+    parts = _BRACES.split(key)
+    texts, names, more = parts[::3], parts[1::3], parts[2::3]
+    columns = [payloads.column(name) for name in names]
+    if not names or any(more) or not all(columns) or any("position" in arguments.get(name, ()) for name in names):
+        return None
+    words = (column if set(map(type, column)) <= {str, int} else map(_text, column) for column in columns)
+    made = list(map("%s".join(text.replace("%", "%%") for text in texts).__mod__, zip(*words, strict=True)))
+    return made if all(made) and max(map(len, made)) <= MAX_KEY_BYTES // 4 else None  # 4 bytes a character at most
 
 
 def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payload: str) -> dict[str, Any]:

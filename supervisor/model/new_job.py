@@ -3,7 +3,7 @@
     handler.enqueue(...)  --.
     enqueue(kind, {...})  --+--> NewJob --> one row, or one element of a bulk
     NewJob(kind, {...})   --'
-    handler.enqueue_many(...)  ------> SimilarJobs: one NewJob and many payloads
+    handler.enqueue_many(...)  ------> SimilarJobs: one NewJob, and many payloads and keys
 
 Always true: a NewJob that exists can be stored. Its names, numbers, times and JSON were checked when it was made, so no
 statement fails because of them. The checks never touch the database.
@@ -72,6 +72,8 @@ class NewJob(JobFields):
     more: Mapping[str, Any] = field(init=False, repr=False, compare=False)
     #: Whether a handler has made it. Then it has all of its options, and its keys are filled.
     as_given: bool = field(default=False, init=False, repr=False, compare=False)
+    #: What the code that sends it has made of its options. A handler's jobs are all sent from one NewJob.
+    memo: dict[str, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         check_name("kind", self.kind)
@@ -106,6 +108,11 @@ class NewJob(JobFields):
         it."""
         return {name: value for name in USUAL if type(value := getattr(self, name)) not in _UNCHOSEN}
 
+    def _copy(self) -> NewJob:
+        made = copy(self)
+        object.__setattr__(made, "memo", {})
+        return made
+
     def with_headers(self, more: Mapping[str, str]) -> NewJob:
         """Return this job with *more* headers. If it has one of them already, or they do not fit, return it
         unchanged."""
@@ -116,20 +123,20 @@ class NewJob(JobFields):
             merged = encode_headers({**own, **more})
         except InvalidJob:
             return self
-        made = copy(self)
+        made = self._copy()
         object.__setattr__(made, "headers_json", merged)
         return made
 
     def with_header(self, name: str, value: str) -> NewJob:
         """Return this job with the header *name*, in place of one that it has. Raises InvalidJob if it does not fit."""
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
-        made = copy(self)
+        made = self._copy()
         object.__setattr__(made, "headers_json", encode_headers({**own, name: value}))
         return made
 
     def with_payload(self, payload: JsonText) -> NewJob:
         """Return this job with another payload."""
-        made = copy(self)
+        made = self._copy()
         object.__setattr__(made, "payload", payload)
         object.__setattr__(made, "payload_json", payload)
         return made
@@ -142,7 +149,7 @@ class NewJob(JobFields):
 
     def with_keys(self, keys: Mapping[str, str]) -> NewJob:
         """Return this job with these *keys*, which are checked."""
-        made = copy(self)
+        made = self._copy()
         for name, key in keys.items():
             object.__setattr__(made, name, key)
         object.__setattr__(made, "more", {**self.more, **{name: keys[name] for name in keys if name in MORE}})
@@ -198,16 +205,20 @@ class NewJob(JobFields):
 
 
 class SimilarJobs(Sequence[NewJob]):
-    """Jobs that differ only in their payloads. They are checked once, and each NewJob is made only when it is needed.
+    """Jobs that differ only in payloads and keys. They are checked once, and a NewJob is made only when it is needed.
 
     Args:
         first: What they have in common, with any payload.
         payloads: The payload of each, at least one.
+        keys: The keys of each, by option, for those keys of *first* in which they differ.
     """
 
-    __slots__ = ("first", "payloads")
+    __slots__ = ("first", "keys", "payloads")
 
-    def __init__(self, first: NewJob, payloads: Sequence[JsonText]) -> None:
+    def __init__(
+        self, first: NewJob, payloads: Sequence[JsonText], keys: Mapping[str, Sequence[str]] | None = None
+    ) -> None:
+        self.keys = keys or {}
         self.first = first
         self.payloads = payloads
 
@@ -220,8 +231,15 @@ class SimilarJobs(Sequence[NewJob]):
     def __getitem__(self, index: slice) -> Sequence[NewJob]: ...
     def __getitem__(self, index: int | slice) -> NewJob | Sequence[NewJob]:
         if isinstance(index, slice):
-            return [self.first.with_payload(payload) for payload in self.payloads[index]]
-        return self.first.with_payload(self.payloads[index])
+            return [self[one] for one in range(len(self))[index]]
+        job = self.first.with_payload(self.payloads[index])
+        return job.with_keys({name: keys[index] for name, keys in self.keys.items()}) if self.keys else job
+
+    def document(self, on_conflict: str) -> str:
+        """Return them in the short form that the SQL function `enqueue_many` takes: `like` and `each`."""
+        keys = "".join(f',"{name}":{json.dumps(keys, ensure_ascii=False)}' for name, keys in self.keys.items())
+        like = self.first.element_head(on_conflict)
+        return f'{{"like":{like}{EMPTY}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
 
     def texts(self) -> Iterator[str]:
         """Yield the payloads as plain text, for callers that need no JsonText."""
@@ -243,13 +261,13 @@ def all_sealed(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     if encryption.keyring() is None:
         return jobs
     if isinstance(jobs, SimilarJobs):
-        return SimilarJobs(jobs.first, [JsonText(encryption.seal(text)) for text in jobs.texts()])
+        return SimilarJobs(jobs.first, [JsonText(encryption.seal(text)) for text in jobs.texts()], jobs.keys)
     return [job.sealed() for job in jobs]
 
 
 def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     """Return the element of each job."""
-    if not isinstance(jobs, SimilarJobs):
+    if not isinstance(jobs, SimilarJobs) or jobs.keys:
         return [job.element(on_conflict) for job in jobs]
     head = jobs.first.element_head(on_conflict)
     return [f"{head}{payload}}}" for payload in jobs.texts()]

@@ -56,6 +56,10 @@ class Columns(Sequence[JsonText]):
         """Yield the same texts as an iteration does, but as plain str."""
         return map(self._format().__mod__, zip(*map(_words, self._values), strict=True))
 
+    def column(self, name: str) -> Sequence[Any]:
+        """Return the value of *name* in each payload. The result is empty if they do not have this name."""
+        return self._values[self._names.index(name)] if name in self._names else ()
+
     def _format(self) -> str:
         """Return the text of a payload with a %s for each value."""
         names = (json.dumps(name, ensure_ascii=False).replace("%", "%%") for name in self._names)

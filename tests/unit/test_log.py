@@ -3,6 +3,7 @@
 import json
 import logging
 import os
+import select
 import signal
 import threading
 import time
@@ -304,6 +305,25 @@ def test_repeats_that_stop_still_owe_their_number() -> None:
     assert repeats.overdue(all_=True) == []
     repeats.allow("flood")
     assert repeats.overdue(all_=True) == [("flood", 1)]
+
+
+def test_waiting_lines_go_in_few_writes_that_a_pipe_keeps_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Workers share the pipe, and the system may mix a longer write with those of others."""
+    reading, writing = os.pipe()
+    writer, writes, write = LogWriter(writing), list[bytes](), os.write
+    monkeypatch.setattr(os, "write", lambda fd, data: writes.append(bytes(data)) or write(fd, data))  # type: ignore[func-returns-value]
+    lines = [f"{n:099}" for n in range(200)]
+    with monkeypatch.context() as patch:
+        patch.setattr(writer, "_start", lambda: None)
+        for line in lines[:-1]:
+            writer.put(line)
+    writer.put(lines[-1])
+    assert writer.flush(5)
+    assert os.read(reading, 30_000).decode().splitlines() == lines
+    assert len(writes) == -(-200 // (select.PIPE_BUF // 100))
+    assert all(one.endswith(b"\n") and len(one) <= select.PIPE_BUF for one in writes)
+    os.close(reading)
+    os.close(writing)
 
 
 def test_a_line_for_which_no_thread_can_be_started_hurts_nobody_and_comes_later(

@@ -10,7 +10,7 @@ Parents (`after`) are checked first, by a statement of their own. Only the datab
 error in the enqueue itself would abort the caller's transaction.
 
 Elsewhere: other checks (supervisor/model/new_job.py); the caller of this module (supervisor/client/enqueueing.py);
-sending (supervisor/adapters); the SQL functions (functions/030_enqueue.sql).
+sending (supervisor/adapters); the SQL functions (functions/030_enqueue.sql, 031_enqueue_many.sql).
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class Bulk:
     """What to send for many jobs. All of them are added or none.
 
     Attributes:
-        documents: The jobs, as JSON arrays.
+        documents: The jobs, in the forms that the function `enqueue_many` takes.
         question: The argument of the statement that checks their parents. None if they have none.
         fields: How errors name each job of the question, in its order.
         last: The job that runs after all others, as a JSON object. None if there is none.
@@ -291,16 +291,19 @@ def _at(microseconds: int) -> str:
 
 def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tuple[object, ...]]:
     """The statement that adds one job like *like* with *payload*, and its arguments, which are texts and numbers."""
+    text, options = like.memo.get(on_conflict) or like.memo.setdefault(on_conflict, _options_of(like, on_conflict))
+    return text, (like.kind, payload, *options)
+
+
+def _options_of(like: NewJob, on_conflict: str) -> tuple[str, list[object]]:
     chosen = like.chosen(on_conflict)
     if like.headers_json != EMPTY:
         chosen["headers"] = like.headers_json
-    if not chosen:
-        return _one((), ()), (like.kind, payload)
     usual = tuple(name for name in chosen if name == "as_given" or (name in USUAL and chosen[name] == USUAL[name]))
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in chosen.items() if name not in usual
     ]
-    return _one(tuple(chosen), usual), (like.kind, payload, *args)
+    return _one(tuple(chosen), usual), args
 
 
 @cache

@@ -45,6 +45,14 @@ def _item(option: Option, form: str, value: str) -> str | None:
             return f"'{name}'"
         case "signature":  # of enqueue
             return f"{name} {sql} default {option.default}"
+        case "columns":  # of a table, with the types of enqueue
+            return f"{name} {sql}"
+        case "lists":  # the texts of the array that the JSON object p_each has under the option's name
+            return f"jsonb_array_elements_text(p_each -> '{name}')"
+        case "own":  # a key of the row `own` comes first
+            return f"coalesce(own.{name}, {value})" if name in KEYS else value
+        case "bytes":
+            return f"octet_length({value})"
         case "record":  # for jsonb_to_record
             return f"{name} {'float8' if length else sql}"
         case "values":  # of such a record, with the types of enqueue

@@ -34,7 +34,7 @@ declare
     r          record;
 begin
     for r in
-        select n.queue, n.priority, n.key, n.weight, array_agg(n.turn order by n.turn) as turns
+        select n.queue, n.priority, n.key, n.weight, array(select unnest(array_agg(n.turn)) order by 1) as turns
           from unnest(p_queues, p_priorities, p_keys, p_weights) with ordinality as n (queue, priority, key, weight, turn)
          where n.key is not null
          group by n.queue, n.priority, n.key, n.weight

@@ -1,0 +1,412 @@
+-- Bulks: many jobs in one statement, with the same result as if enqueue (030_enqueue.sql) was called for each.
+--
+--   plain jobs                    one insert
+--   jobs without a unique_key     one insert, and one call each for their gates, start limits and turns
+--   jobs with a unique_key        the same, through add_all_keyed; one by one where that cannot decide
+
+-- new_job: the first values of a job's columns, from an element of a bulk. Internal.
+--
+-- PostgreSQL inlines this function, so that each bulk is read in one pass.
+create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) returns table (
+    kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz, max_attempts integer,
+    max_crashes integer, timeout interval, headers jsonb
+) language sql stable as $fn$
+    select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, 'default'), coalesce(x.priority, 0),
+           greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => coalesce(x.delay, 0)))), p_now,
+           coalesce(x.max_attempts, 20), coalesce(x.max_crashes, 3), make_interval(secs => x.timeout), coalesce(x.headers, '{}')
+      from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
+$fn$;
+
+-- names_gate: whether the job of an element must wait at a gate. Internal.
+create or replace function {schema}.names_gate(p_job jsonb) returns boolean
+language sql immutable as $fn$
+    select p_job ->> 'ordering_key' is not null or p_job ->> 'concurrency_key' is not null or p_job ->> 'rate_key' is not null
+        or coalesce(p_job ->> 'after', '[]') <> '[]'
+$fn$;
+
+-- new_jobs: the jobs of a bulk with all their options, in the types of enqueue. Internal; PostgreSQL inlines it.
+--
+-- Params   p_jobs: the elements. p_each: null, or `each` of enqueue_many; then p_jobs has one element.
+create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now timestamptz) returns table (
+    ord integer, kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz,
+    max_attempts integer, max_crashes integer, timeout interval, headers jsonb, gated boolean, {rest_columns}
+) language sql stable as $fn$
+    select coalesce(own.ord, x.ord)::integer, x.kind, coalesce(own.payload, x.payload), x.queue, x.priority, x.run_at, x.created_at,
+           x.max_attempts, x.max_crashes, x.timeout, x.headers, x.gated, {x.rest_own}
+      from (select e.ord, n.*, {schema}.names_gate(e.job) as gated, {x.rest_values}
+              from jsonb_array_elements(p_jobs) with ordinality as e (job, ord)
+             cross join lateral {schema}.new_job(e.job, p_now) n
+             cross join lateral jsonb_to_record(e.job) as x ({rest_record})
+            offset 0) x  -- each element is read once, however many jobs it stands for
+      left join rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists})
+                with ordinality as own (payload, {keys_names}, ord) on true
+$fn$;
+
+-- each_problem: describe what is wrong with `each` of enqueue_many; null if nothing is. Internal.
+create or replace function {schema}.each_problem(p_like jsonb, p_each jsonb) returns text
+language plpgsql stable as $fn$
+declare
+    v_count integer := case when jsonb_typeof(p_each -> 'payload') = 'array' then jsonb_array_length(p_each -> 'payload') end;
+begin
+    if coalesce(v_count, 0) = 0 or exists (
+        select from jsonb_each(case when v_count > 0 then p_each - 'payload' end) as k (name, keys)
+         where k.name <> all (array[{keys_texts}]) or p_like ->> k.name is null
+            or case when jsonb_typeof(k.keys) = 'array' then jsonb_array_length(k.keys) <> v_count else true end) then
+        return 'each must have an array of payloads, and may have arrays of the same length for the keys that like has';
+    end if;
+    -- The full check is needed only where a job's own values are not plainly right.
+    return (select format('job %s: %s', p.ord, p.problem)
+              from (select own.ord, {schema}.problem(p_like || jsonb_strip_nulls(jsonb_build_object({own.keys_pairs}))
+                                                            || jsonb_build_object('payload', own.payload)) as problem
+                      from rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists})
+                           with ordinality as own (payload, {keys_names}, ord)
+                     where jsonb_typeof(own.payload) <> 'object' or pg_column_size(own.payload) >= {small_json}
+                           and {schema}.json_problem('payload', own.payload, {max_payload_bytes}) is not null
+                        or least({own.keys_bytes}) < 1 or greatest({own.keys_bytes}) > 1024
+                    offset 0) p
+             where p.problem is not null
+             order by p.ord limit 1);
+end
+$fn$;
+
+-- add_all_keyed: add the jobs of a bulk that have a unique_key, by the set. Internal. It does what add_keyed does for
+-- each, except for their gates. It sends no wake-up.
+--
+-- It takes the keys in their order, and then looks who holds each. If that does not decide every job, it undoes all, and
+-- so frees the keys: to take one of them later, out of order, could deadlock with another bulk.
+-- Params   p_jobs, p_each, p_now: as for new_jobs. p_ids: an id for each job of the bulk. p_keyed: how many have a key.
+--          Their unique_states have queued and running. The transaction is read committed.
+-- Returns  ids: p_ids, with the holder's id where a job was skipped. Null if nothing was done: a job is to replace another
+--          one or to raise, or a key has changed hands meanwhile. The other arrays: the lanes to wake.
+create or replace function {schema}.add_all_keyed(
+    p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer,
+    out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
+) language plpgsql {pinned_scans} as $fn$
+declare
+    v_holds   constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
+    v_before  bigint[];  -- who held each key when the insert began; 0: nobody. Null: all jobs were added
+    v_decided boolean;
+begin
+    with added as (
+        insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+        select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key, nullif(n.gated, false),
+               {n.new_columns}, {n.kept_stored}
+          from {schema}.new_jobs(p_jobs, p_each, p_now) n
+         where n.unique_key is not null and not (v_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
+         order by n.unique_key collate "C", n.ord
+            on conflict (unique_key) where unique_key is not null do nothing
+        returning j.queue, j.priority, j.run_at, j.gated),
+    lanes as (
+        select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
+    select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
+           case when coalesce(sum(l.jobs), 0) < p_keyed then array(
+               select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_holds),
+                               (select j.id from {schema}.job j where j.unique_key = n.unique_key), 0)
+                 from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
+      into queues, priorities, ats, v_before
+      from lanes l;
+
+    ids := p_ids;
+    if v_before is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
+        select array_agg(k.id order by k.ord),
+               bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 and (k.id = p_ids[k.ord] or k.skips) end)
+          into ids, v_decided
+          from (select n.ord, n.skips, n.in_row = p_ids[n.ord] as added,
+                       case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_before[n.ord], 0) end as id
+                  from (select n.ord, n.unique_key, coalesce(n.on_conflict, 'skip') = 'skip' as skips,
+                               (select h.id from {schema}.key_holder(n.unique_key) h) as held,
+                               (select j.id from {schema}.job j where j.unique_key = n.unique_key) as in_row
+                          from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
+        if not v_decided then
+            raise exception 'undecided' using errcode = 'QS003';
+        end if;
+    end if;
+    if p_jobs @? '$[*].unique_for' then
+        perform {schema}.hold_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
+           from {schema}.new_jobs(p_jobs, p_each, p_now) n
+          where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
+    end if;
+exception when sqlstate 'QS003' then
+    ids := null;
+    queues := null;
+    priorities := null;
+    ats := null;
+end
+$fn$;
+
+-- enqueue_many: add many jobs in one statement. The result is the same as if enqueue was called for each.
+--
+-- Params   jobs: a JSON array of objects with the names of enqueue's parameters. run_at is ISO text; delay, timeout,
+--          rate_period, unique_for and start_within are seconds; after is an array of ids.
+--          Jobs that differ only in payloads and keys are read much faster as {"like": one such object, "each":
+--          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`, and are not filled.
+-- Returns  one row per job: ord (from 1), id, created.
+-- Order    The ids rise with the position. Jobs with a unique_key are added after the others, in the order of their
+--          keys. So two bulks with common keys cannot deadlock.
+-- Sends    at most one notification per queue, and one for gates.
+-- Rights   as enqueue.
+create or replace function {schema}.enqueue_many(jobs jsonb) returns table (ord integer, id bigint, created boolean)
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan set jit = off set work_mem = '32MB' as $fn$
+#variable_conflict use_column
+declare
+    c_plain      constant text[] := array['kind', 'payload', 'on_conflict', 'as_given', {plain_texts}];
+    -- Elements with one of these options need more checks. The others do not pay for them.
+    c_more       constant text[] := array[{more_texts}];
+    c_set_from   constant integer := 20;  -- fewer unique keys are not worth the subtransaction of add_all_keyed
+    v_now        timestamptz := clock_timestamp();
+    v_each       jsonb;
+    v_problem    text;
+    v_plain      boolean;
+    v_more       boolean := false;
+    v_has        record;
+    v_after      bigint[];
+    v_ids        bigint[];        -- an id for each job
+    v_answers    bigint[];        -- the same, with the holder's id where a job's unique_key was taken
+    v_singly     boolean;         -- the jobs with a unique_key are added one by one
+    v_gates      {schema}.gated[];
+    v_children   bigint[];
+    v_parents    bigint[];
+    v_failed     text[];
+    v_places     timestamptz[];   -- by fair_key; -infinity: the job has none yet. Null elements would make each read slow
+    v_queues     text[];          -- the queues to wake at the end, with their priorities and times
+    v_priorities smallint[];
+    v_at         timestamptz[];
+    v_added      record;
+    r            record;
+begin
+    if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
+        v_each := enqueue_many.jobs -> 'each';
+        enqueue_many.jobs := jsonb_build_array(enqueue_many.jobs -> 'like');
+    end if;
+    if jsonb_typeof(enqueue_many.jobs) is distinct from 'array' then
+        raise exception 'jobs must be a JSON array' using errcode = '22023';
+    end if;
+    select format('job %s must be a JSON object, not %s', e.ordinality, jsonb_typeof(e.value)) into v_problem
+      from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+     where jsonb_typeof(e.value) <> 'object'
+     order by e.ordinality limit 1;
+    if v_problem is null then
+        enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
+        v_plain := not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value - c_plain <> '{}');
+        if not v_plain then
+            perform {schema}.warn_of_unknown(enqueue_many.jobs);
+            v_more := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_more);
+        end if;
+    end if;
+    begin
+        if v_problem is null then
+            select format('job %s: %s', p.ord, p.problem) into v_problem from (
+                select e.ordinality as ord,
+                       coalesce({schema}.problem(
+                           x.kind, coalesce(e.value -> 'payload', '{}'), x.queue, x.priority,
+                           coalesce(x.run_at, v_now + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
+                           x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
+                           coalesce(e.value -> 'headers', '{}')), {schema}.delay_problem(x.delay)) as problem
+                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+                 cross join lateral jsonb_to_record(e.value) as x (
+                       kind text, queue text, priority integer, run_at timestamptz, delay float8, max_attempts integer,
+                       max_crashes integer, timeout float8, unique_key text, on_conflict text)) p
+             where p.problem is not null
+             order by p.ord limit 1;
+        end if;
+        if v_problem is null and v_more then
+            select format('job %s: %s', p.ord, p.problem) into v_problem from (
+                select e.ordinality as ord, {schema}.options_problem(x.unique_key, {x.more_names}) as problem
+                  from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+                 cross join lateral jsonb_to_record(e.value) as x ({rest_record})
+                 where e.value ?| c_more) p
+             where p.problem is not null
+             order by p.ord limit 1;
+        end if;
+    exception when data_exception then  -- the block writes nothing, so it takes no transaction id
+        select 'job ' || e.ord || ': ' || t.problem into v_problem
+          from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (job, ord)
+         cross join lateral {schema}.type_problem(e.job) as t (problem)
+         where t.problem is not null
+         order by e.ord limit 1;
+        if v_problem is null then
+            raise;
+        end if;
+    end;
+    if v_problem is null and v_each is not null then
+        v_problem := {schema}.each_problem(enqueue_many.jobs -> 0, v_each);
+    elsif v_problem is null and v_plain then
+        -- All jobs are plain rows. So one statement adds them, and its trigger sends the wake-ups.
+        return query
+        with added as (
+            insert into {schema}.job as j (run_at, {new_columns})
+            select n.run_at, {n.new_columns}
+              from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
+             cross join lateral {schema}.new_job(e.value, v_now) n
+             order by e.ordinality
+            returning j.id)
+        select (row_number() over (order by a.id))::integer, a.id, true from added a;
+        return;
+    end if;
+    if v_problem is null and enqueue_many.jobs @? '$[*].after' then
+        select array_agg(distinct a.id) into v_after
+          from jsonb_array_elements(enqueue_many.jobs) as e (value)
+         cross join lateral jsonb_to_record(e.value) as x (after bigint[])
+         cross join lateral unnest(x.after) as a (id);
+        v_problem := case when v_after is not null then {schema}.parents_problem(v_after) end;
+    end if;
+    if v_problem is not null then
+        raise exception '%', v_problem using errcode = '22023';
+    end if;
+    if v_after is not null and exists (
+        select from jsonb_array_elements(enqueue_many.jobs) as e (value)
+         where e.value ->> 'unique_key' is not null and e.value ->> 'on_conflict' = 'replace' and e.value ->> 'after' <> '[]') then
+        perform {schema}.order_links();
+    end if;
+
+    select count(*) * max(k.times) as jobs, count(e.job ->> 'unique_key') * max(k.times) as keyed,
+           bool_and(e.job -> 'unique_states' is null or e.job -> 'unique_states' @> '["queued", "running"]') as keys_in_rows,
+           bool_or(v_more and {schema}.names_gate(e.job)) as gates, bool_or(v_more and e.job ? 'fair_key') as turns,
+           bool_or(v_more and e.job ? 'start_within') as limits
+      into v_has
+      from jsonb_array_elements(enqueue_many.jobs) as e (job),
+           (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
+
+    -- The trigger stays silent until the end, when one wake-up is sent per queue. A failure undoes this setting too.
+    perform set_config('pg_supervisor.quiet', 'on', true);
+    v_ids := array(select nextval('{schema}.job_id_seq') from generate_series(1, v_has.jobs));
+    v_answers := v_ids;
+    if v_has.keyed < v_has.jobs then
+        if v_has.turns then
+            select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
+              into v_places
+              from (select n.queue, n.priority, n.fair_weight,
+                           case when n.run_at <= v_now and not n.gated and n.unique_key is null then n.fair_key end as key
+                      from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n order by n.ord) n;
+            v_places := array(select coalesce(p.at, '-infinity') from unnest(v_places) as p (at));
+        end if;
+        with added as (
+            insert into {schema}.job as j (id, run_at, gated, {new_columns}, {kept_names})
+            select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
+                   nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
+              from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+             where n.unique_key is null
+            returning j.queue, j.priority, j.run_at, j.gated)
+        select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_at
+          from (select a.queue, a.priority, min(a.run_at) as at from added a where a.gated is null group by 1, 2) l;
+    end if;
+    v_singly := v_has.keyed > 0;
+    if v_has.keyed >= c_set_from and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
+        v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer);
+        v_singly := v_added.ids is null;
+        v_answers := coalesce(v_added.ids, v_ids);
+        v_queues := v_queues || v_added.queues;
+        v_priorities := v_priorities || v_added.priorities;
+        v_at := v_at || v_added.ats;
+    end if;
+
+    -- What the jobs need that were added by the set.
+    if v_has.gates then
+        select array_agg(row(v_ids[n.ord], null, n.run_at, n.ordering_key, coalesce(n.on_dead = 'hold', false), n.concurrency_key,
+                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null)::{schema}.gated
+                         order by n.ord)
+          into v_gates
+          from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+         where n.gated and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord]);
+    end if;
+    if v_gates is not null then
+        select coalesce(array_agg(l.child), '{}'), coalesce(array_agg(l.parent), '{}'), coalesce(array_agg(l.failed), '{}')
+          into v_children, v_parents, v_failed
+          from (select distinct v_ids[n.ord] as child, a.id as parent, coalesce(n.after_failed, 'hold') as failed
+                  from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+                 cross join lateral unnest(n.after) as a (id)
+                 where v_after is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])) l;
+        perform {schema}.add_gated_many(v_gates, v_children, v_parents, v_failed);
+    end if;
+    if v_has.limits then
+        perform {schema}.limit_start(array_agg(v_ids[n.ord]), array_agg(n.start_within))
+           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+          where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
+         having count(*) > 0;
+    end if;
+    if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
+        perform {schema}.take_turns(array_agg(v_ids[n.ord] order by n.ord))
+           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+          where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
+            and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
+         having count(*) > 0;
+    end if;
+
+    if v_singly then
+        for r in
+            select n.* from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+             where n.unique_key is not null
+             order by n.unique_key collate "C", n.ord
+        loop
+            v_added := {schema}.add_job(v_ids[r.ord], r);
+            v_answers[r.ord] := v_added.id;
+            if v_added.claimable then
+                v_queues := v_queues || r.queue;
+                v_priorities := v_priorities || r.priority::smallint;
+                v_at := v_at || r.run_at;
+            end if;
+        end loop;
+    end if;
+    perform set_config('pg_supervisor.quiet', 'off', true);
+    perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
+       from unnest(v_queues, v_priorities, v_at) as b (queue, priority, at)
+      where b.at is not null
+      group by b.queue;
+    return query select a.ord::integer, a.id, a.id = v_ids[a.ord] from unnest(v_answers) with ordinality as a (id, ord);
+end
+$fn$;
+
+-- enqueue_batch: add jobs, and one more job that runs when all of them have ended.
+--
+-- Params   jobs: as for enqueue_many; may be empty. callback: the job that runs last, in the same form. Its
+--          after_failed is `run` unless it is set. It also waits for the jobs in its own after. parents: ids of jobs of
+--          the batch that were added earlier, any number.
+-- Returns  one row per element of jobs, as enqueue_many, and one row with ord 0 for the callback.
+-- Rights   as enqueue.
+create or replace function {schema}.enqueue_batch(jobs jsonb, callback jsonb, parents bigint[] default '{}')
+returns table (ord integer, id bigint, created boolean)
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+#variable_conflict use_column
+declare
+    v_problem text;
+    v_after   bigint[] := coalesce(enqueue_batch.parents, '{}');
+    c         record;
+begin
+    if jsonb_typeof(enqueue_batch.callback) is distinct from 'object' then
+        raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
+    end if;
+    enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
+    perform {schema}.warn_of_unknown(jsonb_build_array(enqueue_batch.callback));
+    v_problem := {schema}.type_problem(enqueue_batch.callback);
+    if v_problem is null then
+        v_problem := {schema}.problem(enqueue_batch.callback);
+    end if;
+    if v_problem is null then
+        select n.*, {x.rest_values} into c
+          from {schema}.new_job(enqueue_batch.callback, clock_timestamp()) n, jsonb_to_record(enqueue_batch.callback) as x ({rest_record});
+        v_problem := {schema}.parents_problem(c.after);
+    end if;
+    if v_problem is not null then
+        raise exception 'callback: %', v_problem using errcode = '22023';
+    end if;
+    v_problem := case when array_position(v_after, null) is not null then 'parents must not hold null'
+                      else replace({schema}.parents_problem(v_after), 'after:', 'parents:') end;
+    if v_problem is not null then
+        raise exception '%', v_problem using errcode = '22023';
+    end if;
+    if c.unique_key is not null and c.on_conflict = 'replace' then
+        perform {schema}.order_links();
+    end if;
+
+    v_after := v_after || coalesce(c.after, '{}');
+    for ord, id, created in select m.ord, m.id, m.created from {schema}.enqueue_many(enqueue_batch.jobs) m loop
+        v_after := v_after || id;
+        return next;
+    end loop;
+    c.after := v_after;
+    c.after_failed := coalesce(c.after_failed, 'run');
+    select 0, a.id, a.created into ord, id, created from {schema}.add_job(null, c) a;
+    return next;
+end
+$fn$;
