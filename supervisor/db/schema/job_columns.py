@@ -11,7 +11,7 @@ The SQL has the lists as placeholders. `{g.buried_columns}` is the same list wit
     {history_columns}  the columns that history keeps; {job_as_history} computes them from the row `j` of job
     {retried_columns}  the columns that a retry copies back from dead_letter
     {added_columns}    the columns of ADDED, each with a comma before it; they are the last columns of the view
-    {new_columns}      the columns that a producer sets; new_job() in functions/030_enqueue.sql reads them from JSON
+    {new_columns}      the columns that a producer sets; new_job() in functions/031_enqueue_many.sql reads them
 
 Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql, 055_results.sql,
 060_settle.sql, 080_operate.sql); the view (functions/015_jobs.sql).
