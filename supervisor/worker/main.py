@@ -81,7 +81,7 @@ from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.transactions import Transactions
 
 _TICK_S: Final = 0.25
-_MORE_EVERY_S: Final = 0.02
+_REPORT_EVERY_S: Final = 0.02
 _CUT_GRACE_S: Final = 0.5
 _LAST_STORE_S: Final = 0.7
 """With that grace, less than the parent waits before it kills: the worker has still to say what it could not store."""
@@ -118,7 +118,9 @@ class Worker:
         self._drain_deadline: float | None = None
         self._draining = asyncio.Event()
         self._answer_owed = False  # whether the parent's last Wake still needs an answer
-        self._more: asyncio.TimerHandle | None = None
+        self._reported: Hungry | More = More()  # what the parent last heard of a claim
+        self._to_report: Hungry | More = More()
+        self._report_timer: asyncio.TimerHandle | None = None
         self._deadline_moved = asyncio.Event()
         self._orphaned = False
         self._hooks = RunningHooks()
@@ -277,26 +279,28 @@ class Worker:
     # ---- reports of the claim loop, for the parent
 
     def _claim_was_short(self, next_s: float | None, found: bool, blocked: bool) -> None:
-        self._cancel_more()
-        if not self._draining.is_set():
-            self._channel.send(Hungry(next_s, found, blocked))
+        message = Hungry(next_s, found, blocked)
+        self._report(message, at_once=not (found and next_s is None and not blocked and message == self._reported))
 
     def _claim_was_full(self) -> None:
-        if self._answer_owed:
-            self._send_more()
-        elif self._more is None:  # full claims are frequent: do not wake the parent for each
-            self._more = asyncio.get_running_loop().call_later(_MORE_EVERY_S, self._send_more)
+        self._report(More(), at_once=False)
 
-    def _send_more(self) -> None:
-        self._cancel_more()
-        if not self._draining.is_set():
-            self._channel.send(More())
+    def _report(self, message: Hungry | More, *, at_once: bool) -> None:
+        """Tell the parent how the last claim went. Claims that take jobs are frequent: do not wake it for each."""
+        self._to_report = message
+        if at_once or self._answer_owed:
+            self._send_report()
+        elif self._report_timer is None:
+            self._report_timer = asyncio.get_running_loop().call_later(_REPORT_EVERY_S, self._send_report)
 
-    def _cancel_more(self) -> None:
+    def _send_report(self) -> None:
         self._answer_owed = False
-        if self._more is not None:
-            self._more.cancel()
-            self._more = None
+        if self._report_timer is not None:
+            self._report_timer.cancel()
+            self._report_timer = None
+        self._reported = self._to_report
+        if not self._draining.is_set():
+            self._channel.send(self._reported)
 
     # ---- messages of the parent
 
