@@ -34,7 +34,7 @@ MAX_PRIORITY: Final = 100
 MAX_TRIES: Final = 2**31 - 1  # the range of their columns
 MAX_TIMEOUT_S: Final = 366 * 86_400.0
 MAX_RATE: Final = 1_000_000  # of jobs; with a rate_cost the limit may be higher
-MIN_RATE_GAP_S: Final = 0.02
+MAX_STARTS_PER_S: Final = 5000  # of a rate_key
 MAX_TAGS: Final = 32
 MAX_TAG_CHARACTERS: Final = 100
 _LIVING: Final = ("queued", "running")
@@ -256,9 +256,9 @@ def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
         return made
     if "rate_limit" in made:
         check_int("rate_limit", made["rate_limit"], 1, MAX_RATE)
-    if "rate_limit" in made and "rate_period" in made and made["rate_period"] / made["rate_limit"] < MIN_RATE_GAP_S:
+    if "rate_limit" in made and "rate_period" in made and made["rate_limit"] > MAX_STARTS_PER_S * made["rate_period"]:
         found = f"{made['rate_limit']} in {made['rate_period']:g} s"
-        raise InvalidJob("rate_limit", f"is {found}, must be one per 20 ms or less")
+        raise InvalidJob("rate_limit", f"is {found}, must be {MAX_STARTS_PER_S} a second or less")
     return made
 
 
@@ -340,7 +340,7 @@ class JobOptions(ScheduledOptions, total=False):
         on_dead: What follows a dead job of that key: "next" runs the next one, "hold" holds those behind it.
         concurrency_key, concurrency_limit: At most so many jobs with the same key run at a time.
         rate_key, rate_limit, rate_period: At most so many jobs with the same key start in a period (seconds or a
-            timedelta), evenly spread, and at most one per 20 ms.
+            timedelta), evenly spread, and at most 5,000 a second.
         rate_cost: How much of the rate_limit the job uses up, if that counts tokens, bytes or credits and not jobs.
             `job.spent` corrects it after the run.
         fair_key, fair_weight: Jobs with different keys take turns in their queue, however many jobs each key has. A key

@@ -109,8 +109,8 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
         {"rate_key": "r", "rate_limit": -1, "rate_period": 60}, "rate_limit", "rate_limit is -1, must be 1 to 1000000"
     ),
     (
-        {"rate_key": "r", "rate_limit": 51, "rate_period": 1}, "rate_limit",
-        "rate_limit is 51 in 1 s, must be one per 20 ms or less",
+        {"rate_key": "r", "rate_limit": 5001, "rate_period": 1}, "rate_limit",
+        "rate_limit is 5001 in 1 s, must be 5000 a second or less",
     ),
     (
         {"rate_key": "r", "rate_limit": 1, "rate_period": 0.5}, "rate_period",
@@ -223,7 +223,7 @@ def test_a_handlers_limits_go_with_keys_that_are_given_later(db: Database, conn:
     with pytest.raises(InvalidHandler, match="concurrency_limit"):
         handler("wrong", concurrency_key="c")(lambda: None)
     with pytest.raises(InvalidHandler, match="rate_limit"):
-        handler("wrong", rate_limit=100, rate_period=1)(lambda: None)
+        handler("wrong", rate_limit=5001, rate_period=1)(lambda: None)
 
 
 # -- replace -----------------------------------------------------------------------------------

@@ -75,7 +75,7 @@ def test_what_a_run_really_cost_counts_from_its_end(
     else:
         worker.settle([held], end, error="E", base_s=3600.0, cap_s=3600.0)
     if waits_s is None:
-        db.execute("select pg_sleep(0.03)")  # starts are 20 ms apart at least
+        db.execute("select pg_sleep(0.03)")  # a run costs 1 at least
         start(worker, second)
     else:
         assert wait_s(db, worker) == pytest.approx(waits_s, abs=0.5)

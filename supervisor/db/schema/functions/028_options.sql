@@ -89,8 +89,8 @@ language sql stable as $fn$
             then 'rate_cost is ' || p_rate_cost::text || ', must be 1 to ' || p_rate_limit::text || ', the rate_limit'
         when p_rate_period_s not between 1 and 31622400
             then 'rate_period is ' || p_rate_period_s::text || ' s, must be 1 second to 366 days'
-        when p_rate_cost is null and p_rate_period_s / p_rate_limit < 0.02
-            then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be one per 20 ms or less'
+        when p_rate_cost is null and p_rate_limit > 5000 * p_rate_period_s
+            then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be 5000 a second or less'
         when octet_length(p_fair_key) not between 1 and 1024
             then 'fair_key must be 1 to 1024 bytes long, not ' || octet_length(p_fair_key)::text
         when p_fair_key is null and p_fair_weight is not null then 'fair_key is not given, and fair_weight is'

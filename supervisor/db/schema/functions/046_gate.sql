@@ -64,33 +64,124 @@ $fn$;
 
 -- advance: move jobs that have passed a gate to their next gate, with a note, or into the queue. Internal.
 --
--- Params   p_ids: the caller has locked their rows, and the key of p_from. Jobs that are not at p_from are left alone.
--- Returns  the jobs that were admitted. The caller sends the wake-ups (tell_let_in).
-create or replace function {schema}.advance(p_ids bigint[], p_from integer) returns bigint[]
+-- Params   p_ids: the caller has locked their rows, and their keys of p_from. p_rows: where it has read their rows of
+--          gated. A row that has changed since, before the job was locked, is left alone. p_at: the earliest start of
+--          each job; null: now.
+-- Returns  moved: the jobs that have left the gate. let_in: those of them that were admitted. The caller sends the
+--          wake-ups (tell_let_in).
+create or replace function {schema}.advance(p_from integer, p_ids bigint[], p_rows tid[], p_at timestamptz[],
+                                            out moved bigint[], out let_in bigint[])
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now  timestamptz := clock_timestamp();
+    v_fair bigint[];
+begin
+    with passed as (
+        update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key), turn = null
+          from (select unnest(p_ids), unnest(p_rows), unnest(p_at)) as a (id, tid, at)
+         where g.ctid = a.tid and g.job_id - a.id = 0
+        returning g.job_id, g.gate, greatest(v_now, g.due_at, a.at) as due_at, g.fair_key),
+    admitted as (
+        update {schema}.job j set run_at = p.due_at
+          from passed p
+         cross join lateral (select x.ctid from {schema}.job x where x.id = p.job_id and x.lease is null offset 0) own
+         where p.gate is null and j.ctid = own.ctid)
+    select coalesce(array_agg(p.job_id), '{}'), coalesce(array_agg(p.job_id) filter (where p.gate is null), '{}'),
+           array_agg(p.job_id) filter (where p.gate is null and p.fair_key is not null)
+      into moved, let_in, v_fair from passed p;
+    if cardinality(let_in) < cardinality(moved) then
+        perform {schema}.note_arrivals(moved);
+    end if;
+    if v_fair is not null then
+        perform {schema}.take_turns(v_fair);
+    end if;
+end
+$fn$;
+
+-- note_arrivals: leave notes for jobs that have come to a gate: one for each key, and one for each later time at which
+-- a job is due. Internal.
+--
+-- Returns  the time of the first note; null: none of the jobs is at a gate.
+create or replace function {schema}.note_arrivals(p_ids bigint[]) returns timestamptz
 language plpgsql {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
-    v_in  bigint[];
-    v_due timestamptz[];
+    v_at  timestamptz;
 begin
-    with moved as (
-        update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key), turn = null
-         where g.job_id = any (p_ids) and g.gate = p_from
-        returning g.job_id, g.gate, g.due_at, g.ordering_key, g.concurrency_key, g.rate_key),
-    noted as (
+    with noted as (
         insert into {schema}.gate_note (at, gate, key)
-        select case when m.gate = {order_gate} then v_now else greatest(v_now, m.due_at) end, m.gate,
-               {schema}.gate_key(m.gate, m.job_id, m.ordering_key, m.concurrency_key, m.rate_key)
-          from moved m where m.gate is not null)
-    select array_agg(m.job_id), array_agg(m.due_at) into v_in, v_due from moved m where m.gate is null;
-    if v_in is null then
-        return '{}';
+        select x.at, x.gate, x.key
+          from (select case when g.gate in ({before_concurrency_gate}) then v_now else greatest(v_now, g.due_at) end as at, g.gate,
+                       {schema}.gate_key(g.gate, g.job_id, g.ordering_key, g.concurrency_key, g.rate_key) as key, g.job_id
+                  from {schema}.gated g where g.job_id = any (p_ids) and g.gate is not null) x
+         group by x.at, x.gate, x.key
+         order by min(x.job_id)
+        returning at)
+    select min(n.at) into v_at from noted n;
+    return v_at;
+end
+$fn$;
+
+-- in_line: the due jobs that are next at the gate of a concurrency_key or of a rate_key. Internal; the caller has locked
+-- the keys.
+--
+-- Order    Jobs that have been due for the longest time come first. Where one with a fair_key stands, the one whose turn
+--          is next takes its place (052_turns.sql). So jobs with fair keys change places only with each other, and a
+--          job without one waits no longer than for the older jobs.
+-- Params   p_most: how many jobs of each key.
+-- Returns  the jobs by key, and in their order. n: the position of the key in p_keys. tid: the place of the row of gated.
+--          most, period: the job's limit at this gate.
+-- Locks    the rows of the jobs. It passes over those that are locked; the caller leaves a note for them.
+-- Index    gated_concurrency_waiting or gated_rate_waiting; gated_turn_next.
+create or replace function {schema}.in_line(p_gate integer, p_keys text[], p_most integer[], p_now timestamptz)
+returns table (n integer, job_id bigint, tid tid, most integer, period interval, cost integer)
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+#variable_conflict use_column
+declare
+    v_fair  boolean;
+    v_dealt integer;  -- the key for which c_turns is open
+    c_turns no scroll cursor (c_key text) for
+        select g.job_id, g.ctid, case when g.gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
+               g.rate_period, coalesce(g.rate_cost, 1)
+          from {schema}.gated g
+         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = c_key
+           and g.turn is not null
+           and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
+         order by g.turn, g.job_id;
+begin
+    for n, job_id, tid, most, period, cost, v_fair in
+        select k.n, w.job_id, w.ctid, w.most, w.rate_period, coalesce(w.rate_cost, 1), w.fair_key is not null
+          from unnest(p_keys, p_most) with ordinality as k (key, most, n)
+         cross join lateral (
+               select g.* from (
+                      (select g.job_id, g.ctid, g.concurrency_limit as most, g.rate_period, g.rate_cost, g.fair_key from {schema}.gated g
+                        where p_gate = {concurrency_gate} and g.gate = {concurrency_gate} and g.concurrency_key = k.key and g.due_at <= p_now
+                        order by g.due_at, g.job_id)
+                       union all
+                      (select g.job_id, g.ctid, g.rate_limit, g.rate_period, g.rate_cost, g.fair_key from {schema}.gated g
+                        where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= p_now
+                        order by g.due_at, g.job_id)
+                      offset 0) g
+                where exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
+                limit k.most) w
+    loop
+        if v_fair then
+            if n is distinct from v_dealt then
+                if v_dealt is not null then
+                    close c_turns;
+                end if;
+                perform {schema}.deal_turns(p_gate, p_keys[n], p_now);
+                open c_turns (p_keys[n]);
+                v_dealt := n;
+            end if;
+            fetch c_turns into job_id, tid, most, period, cost;
+            continue when not found;
+        end if;
+        return next;
+    end loop;
+    if v_dealt is not null then
+        close c_turns;
     end if;
-    update {schema}.job j set run_at = greatest(v_now, v_due[array_position(v_in, j.id)])
-     where j.id = any (v_in) and j.lease is null;
-    perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-     where j.id = any (v_in) and j.fair_key is not null having count(*) > 0;
-    return v_in;
 end
 $fn$;
 
@@ -101,7 +192,8 @@ begin
     if p_ids <> '{}' and exists (select from {schema}.waiting) then
         perform {schema}.wake(j.queue, array_agg(distinct j.priority), min(j.run_at),
                               case when min(j.kind) = max(j.kind) then min(j.kind) end)
-           from {schema}.job j where j.id = any (p_ids) and j.lease is null
+           -- Without the offset, the planner may read all of job_lane to have the rows sorted by queue.
+           from (select x.queue, x.priority, x.run_at, x.kind from {schema}.job x where x.id = any (p_ids) and x.lease is null offset 0) j
           group by j.queue;
     end if;
 end
@@ -116,7 +208,8 @@ create or replace function {schema}.add_gated_many(
 ) returns void
 language plpgsql set enable_seqscan = off as $fn$
 declare
-    v_at timestamptz;
+    v_ids bigint[];
+    v_at  timestamptz;
 begin
     insert into {schema}.job_after (parent, child, failed)
     select distinct on (l.parent, l.child) l.parent, l.child, coalesce(l.failed, 'hold')
@@ -129,14 +222,9 @@ begin
                g.due_at, g.ordering_key, coalesce(g.ordering_hold, false), g.concurrency_key, g.concurrency_limit,
                g.rate_key, g.rate_limit, g.rate_period, g.rate_cost, (select j.fair_key from {schema}.job j where j.id = g.job_id)
           from unnest(p_jobs) as g
-        returning job_id, gate, due_at, ordering_key, concurrency_key, rate_key),
-    noted as (
-        insert into {schema}.gate_note (at, gate, key)
-        select case when a.gate in ({before_concurrency_gate}) then clock_timestamp() else greatest(clock_timestamp(), a.due_at) end, a.gate,
-               {schema}.gate_key(a.gate, a.job_id, a.ordering_key, a.concurrency_key, a.rate_key)
-          from added a
-        returning at)
-    select min(n.at) into v_at from noted n;
+        returning job_id)
+    select array_agg(a.job_id) into v_ids from added a;
+    v_at := {schema}.note_arrivals(v_ids);
     if v_at is not null then
         perform {schema}.tell_gates(v_at);
     end if;
@@ -199,13 +287,9 @@ begin
                            then {parents_gate}
                            else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end
          where g.job_id = any (p_ids)
-        returning g.job_id, g.gate, g.ordering_key, g.concurrency_key, g.rate_key),
-    noted as (
-        insert into {schema}.gate_note (at, gate, key)
-        select v_now, e.gate,
-               {schema}.gate_key(e.gate, e.job_id, e.ordering_key, e.concurrency_key, e.rate_key)
-          from entered e where e.gate is not null)
+        returning g.job_id, g.gate)
     select array_agg(e.job_id) filter (where e.gate is null) into v_free from entered e;
+    perform {schema}.note_arrivals(p_ids);
     if v_free is not null then
         update {schema}.job j set run_at = v_now where j.id = any (v_free);
         perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
@@ -227,39 +311,33 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_orders        text[];
     v_concurrencies text[];
+    v_rated         {schema}.gated[];
     v_mine          text[];
-    v_room          text[];
-    v_in            bigint[] := '{}';
-    v_spent         {schema}.gated[];
     v_key           text;
+    v_in            bigint[] := '{}';
 begin
-    with gone as (
-        delete from {schema}.gated g where g.job_id = any (p_ids) returning g.*),
-    started as (
-        insert into {schema}.rate (key, started_at, until, cost)
-        select x.rate_key, x.at, x.at + {schema}.rate_step(x.rate_limit, x.rate_period, x.rate_cost), x.rate_cost
-          from (select g.*, p_started[array_position(p_ids, g.job_id)] as at from gone g where g.rate_key is not null) x
-         where x.at is not null
-            on conflict do nothing)
-    select array_agg(distinct g.ordering_key) filter (where g.ordering_key is not null),
+    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.*)
+    select array_agg(g.ordering_key) filter (where g.ordering_key is not null),
            array_agg(distinct g.concurrency_key) filter (where g.concurrency_key is not null),
-           array_agg(g::{schema}.gated) filter (where g.rate_spent is not null)
-      into v_orders, v_concurrencies, v_spent from gone g;
-    if v_spent is not null then
-        perform {schema}.owe(v_spent);
+           array_agg(g::{schema}.gated) filter (where g.rate_key is not null)
+      into v_orders, v_concurrencies, v_rated from gone g;
+    if v_rated is not null then
+        perform {schema}.keep_starts(v_rated, p_ids, p_started);
     end if;
     perform {schema}.steps_ended(p_ids);
-    if p_hand_on then
+    if p_hand_on and v_orders is not null then
         v_mine := {schema}.lock_keys({order_gate}, v_orders[1:64]);
-        v_room := {schema}.lock_keys({concurrency_gate}, v_concurrencies[1:64]);
+        v_in := {schema}.pass_order(v_mine);
         foreach v_key in array v_mine loop
-            v_in := v_in || {schema}.pass_order(v_key);
+            v_orders := array_remove(v_orders, v_key);
         end loop;
-        foreach v_key in array v_room loop
-            v_in := v_in || {schema}.pass_concurrency(v_key);
+    end if;
+    if p_hand_on and v_concurrencies is not null then
+        v_mine := {schema}.lock_keys({concurrency_gate}, v_concurrencies[1:64]);
+        v_in := v_in || {schema}.pass_concurrency(v_mine);
+        foreach v_key in array v_mine loop
+            v_concurrencies := array_remove(v_concurrencies, v_key);
         end loop;
-        v_orders := array(select k.key from unnest(v_orders) as k (key) where k.key <> all (v_mine));
-        v_concurrencies := array(select k.key from unnest(v_concurrencies) as k (key) where k.key <> all (v_room));
     end if;
     if v_orders <> '{}' or v_concurrencies <> '{}' then
         perform {schema}.freed(v_orders, v_concurrencies);

@@ -62,7 +62,10 @@ begin
     if v_again then
         insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '100 ms', {parents_gate}, p_child::text);
     end if;
-    return case when v_again or v_left then '{}' else {schema}.advance(array[p_child], {parents_gate}) end;
+    if v_again or v_left then
+        return '{}';
+    end if;
+    return ({schema}.advance({parents_gate}, array[p_child], array(select g.ctid from {schema}.gated g where g.job_id = p_child), null)).let_in;
 end
 $fn$;
 

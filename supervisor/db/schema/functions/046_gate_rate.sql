@@ -1,85 +1,176 @@
 -- The gate of a rate_key, and what runs have cost. What holds for all gates: 046_gate.sql.
-
--- rate_step: the time from a start of a rate_key to the next one. Internal.
 --
--- Params   p_cost: how much of p_limit the start uses up; null: 1. The cost, with the key's debts, delays the next
---          start by ten periods at most.
+-- Starts   A job starts with its claim, by the database's clock. An admitted job that is not claimed yet is open: it may
+--          start at any moment. When a run ends, its start is kept in `rate`.
+-- Steps    Each start uses up a step of time: period / limit, times its cost.
+-- Alone    A job with a step of a tick (20 ms) or more passes alone: when no job is open, and all earlier steps are over.
+--          No job starts during its own step. It is admitted up to a tick ahead, with the exact time as its run_at.
+-- Grouped  Jobs with shorter steps pass in groups, once a tick, within two bounds.
+--          Evenly: the steps of all starts and open jobs end within the slack (100 ms). So late starts are made up for,
+--          but no more than that. After a job that passed alone there is nothing to make up for.
+--          Exactly: the period is cut into equal spans of 1 to 4 s. The open jobs and the starts of the last span cost at
+--          most a span's part of the limit. So no span has more, wherever it begins, and no period has more than the limit.
+-- Debts    The difference between the real and the estimated cost of ended runs (rate_owed) is added to the last start,
+--          and is settled with the next one. After debts of more than the slack, that job passes alone.
+
+-- rate_tick: the time between two groups of a rate_key, and the shortest step of a job that passes alone. Internal.
+create or replace function {schema}.rate_tick() returns interval
+language sql immutable as $fn$ select interval '20 ms' $fn$;
+
+-- rate_step: the time that starts of a rate_key use up, rounded up. Internal.
+--
+-- Params   p_cost: how much of p_limit they use up; null: 1. The cost, with the key's debts, delays the next start by ten
+--          periods at most.
 create or replace function {schema}.rate_step(p_limit integer, p_period interval, p_cost bigint) returns interval
 language sql immutable as $fn$
-    select greatest(p_period / (p_limit / least(greatest(coalesce(p_cost, 1), 1), 10 * p_limit::bigint)::float8), interval '20 ms')
+    select interval '1 microsecond'
+           * ceil(round(date_part('epoch', p_period) * 1000000) * least(greatest(p_cost, 1), 10 * p_limit::bigint) / p_limit)
 $fn$;
 
--- pass_rate: admit the next job of a rate_key, if the last start was long enough ago. The caller has locked the key.
+-- starts_of: the starts and the open jobs of a rate_key. Internal; PostgreSQL inlines it.
 --
--- Starts   A job starts with its claim, by the database's clock. An admitted job that is not claimed yet may start at
---          any moment, so no other job is admitted after it. When a run ends, its start is kept in `rate`.
--- Costs    The last start decides when the next one comes, by its cost. The difference between the real and the
---          estimated cost of earlier runs (rate_owed) is added to that, and is settled with the next start.
-create or replace function {schema}.pass_rate(p_key text) returns bigint[]
+-- Returns  at: null for an open job, and for a start in the future: if the clock was set back, that must not block the
+--          key. since: what this start and the later ones have cost. spent: it no longer counts, because a later job has
+--          passed alone. last: no start is later. tid: its place in `rate`; null: the job is admitted or running.
+-- Reads    both tables in one statement, because the end of a run moves its start from one to the other.
+create or replace function {schema}.starts_of(p_key text)
+returns table (at timestamptz, open boolean, cost integer, grouped boolean, tid tid, since bigint, spent boolean, last boolean)
+language sql stable as $fn$
+    with starts as materialized (
+        select case when s.started_at <= clock_timestamp() then s.started_at end as at, false as open, coalesce(s.cost, 1) as cost,
+               s.grouped, s.ctid
+          from {schema}.rate s where s.key = p_key
+         union all
+        select case when j.started_at <= clock_timestamp() then j.started_at end, j.lease is null, coalesce(g.rate_cost, 1),
+               {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) < {schema}.rate_tick(), null
+          from {schema}.gated g
+         cross join lateral (select j.started_at, j.lease from {schema}.job j where j.id = g.job_id offset 0) j
+         where g.rate_key = p_key and g.gate is null)
+    select x.*, sum(x.cost) filter (where x.at is not null) over later,
+           coalesce(x.at < max(x.at) filter (where not x.grouped) over later, false), x.at = max(x.at) over later
+      from starts x
+    window later as (order by x.at desc)
+$fn$;
+
+-- pass_rate: admit the next jobs of each rate_key, as far as its rate allows. The caller has locked the keys.
+--
+-- Rates    The limit and the period of the first job in line apply to the earlier starts. A group has only jobs with the
+--          same limit and period.
+-- Notes    one for each key at which due jobs go on waiting. Its time follows from the key's starts or is a whole tick,
+--          so several notes of one key meet in one check.
+create or replace function {schema}.pass_rate(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_now   timestamptz;
-    v_last  timestamptz;
-    v_cost  bigint;
-    v_owed  bigint[];
-    v_open  bigint;  -- the cost of the admitted job that is not claimed yet; null: there is none
-    v_step  interval;
-    v_again timestamptz;
-    v_ids   bigint[] := '{}';
-    v_met   bigint[] := '{}';  -- the jobs with a fair_key that were tried
-    v_turn  {schema}.gated;
-    r       {schema}.gated;
+    c_slack   constant interval := '100 ms';
+    c_stalled constant interval := '60 ms';  -- between the checks of a key whose jobs no worker claims
+    c_most    constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
+    v_now     constant timestamptz := clock_timestamp();
+    v_tick    constant timestamptz := date_bin({schema}.rate_tick(), v_now, 'epoch');
+    v_over    timestamptz;
+    -- by key
+    v_again   timestamptz[] := array_fill(v_tick + interval '100 ms', array[cardinality(p_keys)]);  -- if its jobs are locked
+    v_room    bigint[] := array_fill(0, array[cardinality(p_keys)]);  -- what its group may cost
+    v_most    integer[] := v_room;
+    v_limits  integer[];
+    v_periods interval[];
+    -- by job that passes
+    v_ids     bigint[] := '{}';
+    v_rows    tid[] := '{}';
+    v_at      timestamptz[] := '{}';
+    v_old     tid[] := '{}';
+    v_in      bigint[] := '{}';
+    r         record;
 begin
-    -- One statement reads both tables, because the end of a run moves its start from one to the other. Starts in the
-    -- future are ignored: if the clock was set back, they must not block the key.
-    select max(x.started_at) filter (where x.started_at <= clock_timestamp()), max(x.cost) filter (where x.open),
-           (max(array[extract(epoch from x.started_at), x.cost]) filter (where x.started_at <= clock_timestamp()))[2]
-      into v_last, v_open, v_cost
-      from (select s.started_at, false as open, coalesce(s.cost, 1) as cost from {schema}.rate s where s.key = p_key
-            union all
-            select run.started_at, run.lease is null, coalesce(g.rate_cost, 1) from {schema}.gated g
-             cross join lateral (select j.started_at, j.lease from {schema}.job j where j.id = g.job_id offset 0) run
-             where g.rate_key = p_key and g.gate is null) x;
-    v_now := clock_timestamp();
-    delete from {schema}.rate s where s.key = p_key and (s.started_at < v_last or s.started_at > v_now);
-    select array_agg(o.id), v_cost + coalesce(sum(o.cost), 0) into v_owed, v_cost from {schema}.rate_owed o where o.key = p_key;
     for r in
-        select g.* from {schema}.gated g
-         where g.rate_key = p_key and g.gate = {rate_gate} and g.due_at <= v_now
-         order by g.due_at, g.job_id
+        select l.*, o.*, s.*
+          from (select f.*, p_keys[f.n] as key, {schema}.rate_step(f.most, f.period, f.cost) as step, p.spans,
+                       v_now - f.period / p.spans - interval '1 microsecond' as span_from
+                  from {schema}.in_line({rate_gate}, p_keys, array_fill(1, array[cardinality(p_keys)]), v_now) f
+                 cross join lateral (select greatest(1, floor(date_part('epoch', f.period) / 2))::integer) as p (spans) offset 0) l
+         cross join lateral (
+               select array_agg(d.id) as debts, coalesce(sum(d.cost)::bigint, 0) as owed from {schema}.rate_owed d where d.key = l.key) o
+         cross join lateral (
+               select sum(x.cost) filter (where x.open) as open, bool_or(x.open and not x.grouped) as open_alone,
+                      max(x.at) as last_at, bool_and(x.grouped) filter (where x.last) as last_grouped,
+                      coalesce(sum(x.cost) filter (where x.at >= l.span_from and not x.spent), 0) as recent,
+                      max(x.at + {schema}.rate_step(l.most, l.period, x.since + o.owed)
+                          + case when not x.grouped and l.step < {schema}.rate_tick() then c_slack else interval '0' end)
+                          filter (where not x.spent) as over,
+                      array_agg(x.tid) filter (where x.tid is not null and (
+                          x.at is null or x.spent or x.grouped and x.at < l.span_from and not x.last)) as old
+                 from {schema}.starts_of(l.key) x) s
     loop
-        if r.fair_key is not null then
-            if v_met = '{}' then
-                perform {schema}.deal_turns({rate_gate}, p_key, v_now);
+        if r.old is not null then
+            v_old := v_old || r.old;
+        end if;
+        v_over := greatest(r.over, v_now);
+        if r.open_alone then
+            v_again[r.n] := v_tick + greatest({schema}.rate_step(r.most, r.period, r.open), c_stalled);
+        elsif r.step >= {schema}.rate_tick() or r.owed > 0 and {schema}.rate_step(r.most, r.period, r.owed) > c_slack then
+            if r.open is not null then
+                v_again[r.n] := v_tick + {schema}.rate_tick();
+            elsif v_over > v_now + {schema}.rate_tick() then
+                v_again[r.n] := v_over - {schema}.rate_tick() / 2;
+            else
+                v_ids := v_ids || r.job_id;
+                v_rows := v_rows || r.tid;
+                v_at := v_at || v_over;
+                v_again[r.n] := v_over + greatest(r.step, {schema}.rate_tick()) - {schema}.rate_tick() / 2;
+                if r.debts is not null then
+                    perform {schema}.pay_debts(r.debts, r.key, r.owed, r.last_at, r.last_grouped);
+                end if;
             end if;
-            v_turn := {schema}.next_turn({rate_gate}, p_key, v_met);
-            r := case when v_turn.job_id is null then r else v_turn end;
-            continue when r.job_id = any (v_met);
-            v_met := v_met || r.job_id;
-        end if;
-        v_step := {schema}.rate_step(r.rate_limit, r.rate_period, coalesce(v_open, v_cost));
-        if v_ids <> '{}' then
-            v_again := v_now + v_step;
-            exit;
-        elsif v_open is not null then
-            v_again := v_now + greatest(v_step, interval '50 ms');
-            exit;
-        elsif v_last + v_step > v_now then
-            v_again := v_last + v_step;
-            exit;
-        end if;
-        if {schema}.hold_row(r.job_id, {rate_gate}, p_key) then
-            v_ids := array[r.job_id];
-            v_cost := coalesce(r.rate_cost, 1);
+        else
+            v_room[r.n] := least(floor(date_part('epoch', v_now + c_slack - v_over) * r.most / date_part('epoch', r.period)),
+                                 r.most / r.spans - greatest(0, r.recent + r.owed)) - coalesce(r.open, 0);
+            v_again[r.n] := greatest(v_over - c_slack, v_tick + case
+                when {schema}.rate_step(r.most, r.period, r.open) > c_stalled then c_stalled else {schema}.rate_tick() end);
+            if v_room[r.n] >= r.cost then
+                v_most[r.n] := least(c_most, v_room[r.n] / r.cost);
+                v_limits[r.n] := r.most;
+                v_periods[r.n] := r.period;
+                if r.debts is not null then
+                    perform {schema}.pay_debts(r.debts, r.key, r.owed, r.last_at, r.last_grouped);
+                end if;
+            end if;
         end if;
     end loop;
-    if v_ids <> '{}' and v_owed is not null then
-        delete from {schema}.rate_owed o where o.id = any (v_owed);
+    if v_limits is not null then
+        for r in select l.* from {schema}.in_line({rate_gate}, p_keys, v_most, v_now) l loop
+            if r.cost <= v_room[r.n] and r.most = v_limits[r.n] and r.period = v_periods[r.n]
+               and {schema}.rate_step(r.most, r.period, r.cost) < {schema}.rate_tick() then
+                v_room[r.n] := v_room[r.n] - r.cost;
+                v_ids := v_ids || r.job_id;
+                v_rows := v_rows || r.tid;
+                v_at := v_at || v_now;
+            else
+                v_room[r.n] := 0;
+            end if;
+        end loop;
     end if;
-    if v_again is not null then
-        insert into {schema}.gate_note (at, gate, key) values (v_again, {rate_gate}, p_key);
+    if v_old <> '{}' then
+        delete from {schema}.rate s where s.ctid = any (v_old);
     end if;
-    return case when v_ids = '{}' then v_ids else {schema}.advance(v_ids, {rate_gate}) end;
+    if v_ids <> '{}' then
+        v_in := ({schema}.advance({rate_gate}, v_ids, v_rows, v_at)).let_in;
+    end if;
+    insert into {schema}.gate_note (at, gate, key)
+    select k.at, {rate_gate}, k.key from unnest(p_keys, v_again) as k (key, at)
+     where exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= v_now offset 0);
+    return v_in;
+end
+$fn$;
+
+-- pay_debts: turn the debts of a rate_key into a cost of its last start, because the next job passes. Internal.
+--
+-- Params   p_debts: rows of rate_owed, and p_cost their sum. p_at, p_grouped: of the last start; null: there is none.
+create or replace function {schema}.pay_debts(p_debts bigint[], p_key text, p_cost bigint, p_at timestamptz, p_grouped boolean)
+returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    delete from {schema}.rate_owed o where o.id = any (p_debts);
+    insert into {schema}.rate (key, started_at, until, cost, grouped)
+    select p_key, p_at, clock_timestamp(), greatest(-2000000000, least(p_cost, 2000000000)), p_grouped where p_at is not null;
 end
 $fn$;
 
@@ -116,7 +207,27 @@ begin
 end
 $fn$;
 
--- run_started: when a run of a rate_key has ended or goes back, store when it started. Internal.
+-- keep_starts: store when runs of rate keys started, and their debts, because they have ended or go back. Internal.
+--
+-- Params   p_gates: their rows of gated. p_ids, p_started: jobs, and when each was claimed.
+-- Rows     Jobs of one key that were claimed together share a row.
+create or replace function {schema}.keep_starts(p_gates {schema}.gated[], p_ids bigint[], p_started timestamptz[]) returns void
+language plpgsql as $fn$
+begin
+    insert into {schema}.rate (key, started_at, until, cost, grouped)
+    select x.key, x.at, x.at + max(x.step), least(sum(x.cost), 2000000000), x.step < {schema}.rate_tick()
+      from (select g.rate_key as key, p_started[array_position(p_ids, g.job_id)] as at, coalesce(g.rate_cost, 1) as cost,
+                   {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) as step
+              from unnest(p_gates) as g offset 0) x
+     where x.at is not null
+     group by x.key, x.at, x.step < {schema}.rate_tick();
+    if exists (select from unnest(p_gates) as g where g.rate_spent is not null) then
+        perform {schema}.owe(p_gates);
+    end if;
+end
+$fn$;
+
+-- run_started: do what keep_starts does for a job that stays in gated, if it has a rate_key. Internal.
 create or replace function {schema}.run_started(p_id bigint, p_at timestamptz) returns void
 language plpgsql as $fn$
 declare
@@ -126,12 +237,9 @@ begin
     if not found then
         return;
     end if;
-    insert into {schema}.rate (key, started_at, until, cost)
-    values (v_gated.rate_key, p_at, p_at + {schema}.rate_step(v_gated.rate_limit, v_gated.rate_period, v_gated.rate_cost), v_gated.rate_cost)
-        on conflict do nothing;
+    perform {schema}.keep_starts(array[v_gated], array[p_id], array[p_at]);
     if v_gated.rate_spent is not null then
         update {schema}.gated g set rate_spent = null where g.job_id = p_id;
-        perform {schema}.owe(array[v_gated]);
     end if;
 end
 $fn$;

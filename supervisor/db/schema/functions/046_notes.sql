@@ -18,12 +18,18 @@ $fn$;
 --
 -- Returns  the keys that were locked. The caller must read what they protect in a later statement.
 create or replace function {schema}.lock_keys(p_gate integer, p_keys text[]) returns text[]
-language sql as $fn$
-    with tried as materialized (
-        select k.key, pg_try_advisory_xact_lock(
-                   hashtextextended('pg-supervisor gate ' || {schema_literal} || ' ' || p_gate || ' ' || k.key, 0)) as got
-          from unnest(p_keys) as k (key))
-    select coalesce(array_agg(t.key) filter (where t.got), '{}') from tried t
+language plpgsql as $fn$
+declare
+    v_key text;
+    v_got text[] := '{}';
+begin
+    foreach v_key in array coalesce(p_keys, '{}') loop
+        if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor gate ' || {schema_literal} || ' ' || p_gate || ' ' || v_key, 0)) then
+            v_got := v_got || v_key;
+        end if;
+    end loop;
+    return v_got;
+end
 $fn$;
 
 -- pass_notes: take notes that are due, check their gates, and admit the jobs that no longer have to wait.
@@ -70,20 +76,23 @@ begin
         v_got := {schema}.lock_keys(v_gate, v_keys);
         if cardinality(v_got) < cardinality(v_keys) then
             insert into {schema}.gate_note (at, gate, key)
-            select distinct clock_timestamp() + interval '100 ms', v_gate::smallint, n.key
+            select distinct v_now + interval '100 ms', v_gate::smallint, n.key
               from unnest(v_gates, v_notes) as n (gate, key)
              where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got);
         end if;
-        foreach v_key in array v_got loop
-            v_in := v_in || case v_gate
-                when {parents_gate} then {schema}.pass_parents(v_key::bigint, (
-                    select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
-                      from unnest(v_gates, v_notes) as n (gate, key)
-                     where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key))
-                when {order_gate} then {schema}.pass_order(v_key)
-                when {concurrency_gate} then {schema}.pass_concurrency(v_key)
-                else {schema}.pass_rate(v_key) end;
-        end loop;
+        continue when v_got = '{}';
+        case v_gate
+            when {order_gate} then v_in := v_in || {schema}.pass_order(v_got);
+            when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_got);
+            when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_got);
+            when {parents_gate} then
+                foreach v_key in array v_got loop
+                    v_in := v_in || {schema}.pass_parents(v_key::bigint, (
+                        select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
+                          from unnest(v_gates, v_notes) as n (gate, key)
+                         where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key));
+                end loop;
+        end case;
     end loop;
     if {step_gate} = any (v_gates) then
         perform {schema}.cancel_unwanted(array(

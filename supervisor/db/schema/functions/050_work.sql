@@ -137,7 +137,7 @@ declare
     v_turn    bigint;                      -- null: the queue has a rate, but no max_running
     v_held    bigint[];
     v_theirs  bigint[];
-    v_ids     bigint[];
+    v_ids     bigint[];                    -- claimed jobs: of v_queue, or any if jobs were admitted
     v_tokens  bigint[];
     v_starts  integer;                     -- starts that the rate of v_queue allows; null: it has no rate
     v_when    timestamptz;                 -- when the rate of v_queue allows more starts; null: no job waits for it
@@ -352,7 +352,7 @@ begin
                     v_at := v_at || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
                     v_at_id := v_at_id || mark_id;
                 end if;
-                if v_queue is not null then
+                if v_queue is not null or v_let_in is not null then
                     v_ids := v_ids || id;
                     v_tokens := v_tokens || claims;
                 end if;
@@ -402,15 +402,16 @@ begin
           from (select {schema}.next_own(l.queue, l.priority, v_now, p_foreign) as run_at
                   from unnest(v_queues, p_priorities) as l (queue, priority)) soon;
     elsif v_claimed < p_limit then
-        select min(soon.run_at) filter (where soon.run_at < {schema}.parked_at()) into v_next
+        select min(soon.run_at) into v_next
           from unnest(v_queues, p_priorities) as l (queue, priority)
          cross join lateral (
                select j.run_at from {schema}.job j
-                where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at > v_now
+                where j.queue = l.queue and j.priority = l.priority and j.lease is null
+                  and j.run_at > v_now and j.run_at < {schema}.parked_at()
                 order by j.run_at, j.id + 0 limit 1) soon;
     end if;
 
-    if v_let_in is not null then
+    if v_let_in is not null and not v_let_in <@ coalesce(v_ids, '{}') then
         perform {schema}.tell_let_in(v_let_in);
     end if;
     lane := null;

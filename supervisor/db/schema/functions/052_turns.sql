@@ -2,7 +2,7 @@
 --
 --   enqueue --turn_places-->                  run_at: the job's place in its lane
 --   a gate, or a due time --take_turns-->     the same
---   a permit or a rate --deal_turns-->        gated.turn: the order in which jobs pass that gate
+--   a permit or a rate --deal_turns-->        gated.turn: the order in which jobs pass that gate (in_line)
 --
 -- Places    A claim takes the jobs of a lane in the order of run_at. So claims need not know of keys. The first job of a key
 --           gets the place of the job that is next in the lane. Each further one comes one gap after the previous one.
@@ -102,7 +102,7 @@ $fn$;
 -- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
-language plpgsql {pinned_joins} as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_round constant integer := 2520;  -- every weight divides it
     c_most  constant integer := 1000;
@@ -118,7 +118,11 @@ begin
     if v_ids = '{}' then
         return;
     end if;
-    v_next := coalesce(({schema}.next_turn(p_gate, p_key, '{}')).turn, 0);
+    v_next := coalesce((
+        select g.turn from {schema}.gated g
+         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+           and g.turn is not null
+         order by g.turn limit 1), 0);
     with free as materialized (
         select j.id, j.fair_key, c_round / coalesce(j.fair_weight, 1) as step from {schema}.job j
          where j.id = any (v_ids) for no key update skip locked),
@@ -142,22 +146,5 @@ begin
         insert into {schema}.gate_note (at, gate, key)
         values (clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key);
     end if;
-end
-$fn$;
-
--- next_turn: the row of gated whose turn is next at a gate, except the jobs p_not; null if there is none. Internal.
---
--- The gates go through their jobs by due time, and call this where they meet one with a fair_key. So jobs with fair
--- keys change places only with each other, and a job without one waits no longer than for the older jobs.
-create or replace function {schema}.next_turn(p_gate integer, p_key text, p_not bigint[]) returns {schema}.gated
-language plpgsql {pinned_scans} set enable_sort = off as $fn$
-declare
-    v_next {schema}.gated;
-begin
-    select g.* into v_next from {schema}.gated g
-     where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-       and g.turn is not null and g.job_id <> all (p_not)
-     order by g.turn, g.job_id limit 1;
-    return v_next;
 end
 $fn$;

@@ -72,7 +72,7 @@ $fn$;
 -- call_back: a handler for these kinds has appeared, so make their jobs due now if they were put back.
 --
 -- Moves    queued -> queued, now. The time for which their kind has been unknown starts again. Jobs that wait at a gate
---          stay there until they may pass.
+--          stay there until they may pass, and admitted jobs of a rate_key keep their time.
 -- Params   p_kinds: the kinds that a new supervisor has brought.
 -- Returns  how many jobs there were.
 -- Locks    the rows that it changes, with SKIP LOCKED.
@@ -91,6 +91,7 @@ begin
              where j.queue = v_lane.queue and j.priority = v_lane.priority and j.lease is null
                and j.run_at > v_now and j.run_at <= v_now + interval '450 s'
                and j.unknown_since is not null and j.kind = any (p_kinds)
+               and not exists (select from {schema}.gated g where j.gated and g.job_id = j.id and g.rate_key is not null offset 0)
              order by j.run_at, j.id + 0
                for no key update skip locked)
         update {schema}.job j set run_at = v_now, unknown_since = null from away a where j.ctid = a.tid;
