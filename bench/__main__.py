@@ -12,6 +12,7 @@ from bench import (
     crash,
     drain,
     enqueue,
+    features,
     history,
     idle,
     lab,
@@ -32,11 +33,12 @@ from bench import (
     tags,
 )
 from bench.tools.chart import draw
-from bench.tools.report import Bench, as_dict
+from bench.tools.report import Bench, as_dict, targets
 
 BENCHES: dict[str, Bench] = {
     "drain": drain,
     "options": options,
+    "features": features,
     "latency": latency,
     "enqueue": enqueue,
     "mixed": mixed,
@@ -85,7 +87,7 @@ def main() -> int:
     if given.json:
         print(json.dumps({**as_dict(given.name, report), "line": report.line}, indent=2))
     else:
-        print(f"\n{report.line}")
+        print(f"\n{targets(report)}{report.line}")
     return 0
 
 

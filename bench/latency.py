@@ -1,9 +1,9 @@
-"""From a job's commit to the start of its handler, on an idle system.
+"""From a job's commit, and from the call of `enqueue`, to the start of its handler, on an idle system.
 
 A producer in its own process adds one job at a time, with a pause of some milliseconds before each. It reads the clock
-when its commit returns, and the handler reads the same clock in its first line. The baseline is the fastest that LISTEN
-allows: a bare asyncpg loop that claims when it is notified. Each queue is alone on the server and is restarted for each
-round. The first jobs of a round warm up the connections and are not counted.
+before it calls `enqueue` and when its commit returns. The handler reads the same clock in its first line. The baseline
+is the fastest that LISTEN allows: a bare asyncpg loop that claims when it is notified. Each queue is alone on the
+server and is restarted for each round. The first jobs of a round warm up the connections and are not counted.
 """
 
 import argparse
@@ -40,11 +40,13 @@ _SLOW: Final = {"oban": 40, "procrastinate": 200}
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """Percentiles of one round, in milliseconds."""
+    """Percentiles of one round, in milliseconds: from the commit, and from the call of `enqueue`."""
 
     jobs: int
     p50: float
     p99: float
+    call_p50: float
+    call_p99: float
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -88,8 +90,8 @@ def service_round(ground: Ground, own: Installed, jobs: int, processes: int, dat
     ):
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         kind = {"BENCH_KIND": mark.kind}
-        sent = run_command(own, "produce", url, jobs + _WARM, *_PAUSE_MS, env=kind)["sent"]
-        return _round(sent, ear.heard(len(sent), _DEADLINE_S))
+        sent = run_command(own, "produce", url, jobs + _WARM, *_PAUSE_MS, env=kind)
+        return _round(sent, ear.heard(jobs + _WARM, _DEADLINE_S))
 
 
 def peer_round(ground: Ground, peer: Installed, jobs: int, database: str) -> Round:
@@ -100,14 +102,17 @@ def peer_round(ground: Ground, peer: Installed, jobs: int, database: str) -> Rou
         with Crew(peer, url, processes=1, concurrency=10, mode="latency") as crew:
             crew.go()
             time.sleep(0.5)
-            sent = run_command(peer, "produce", url, jobs + _WARM, *_PAUSE_MS)["sent"]
-            return _round(sent, crew.seen(len(sent), _DEADLINE_S))
+            sent = run_command(peer, "produce", url, jobs + _WARM, *_PAUSE_MS)
+            return _round(sent, crew.seen(jobs + _WARM, _DEADLINE_S))
 
 
-def _round(sent: list[int], seen: dict[int, int]) -> Round:
+def _round(times: dict[str, list[int]], seen: dict[int, int]) -> Round:
     # A notification may overtake the commit's answer to the producer.
-    took = [max(0.0, (seen[n] - at) / 1e6) for n, at in enumerate(sent) if n >= _WARM]
-    return Round(len(took), percentile(took, 50), percentile(took, 99))
+    took, whole = (
+        [max(0.0, (seen[n] - at) / 1e6) for n, at in enumerate(times[since]) if n >= _WARM]
+        for since in ("sent", "called")
+    )
+    return Round(len(took), percentile(took, 50), percentile(took, 99), percentile(whole, 50), percentile(whole, 99))
 
 
 class Ear:
@@ -153,15 +158,18 @@ def _report(
 ) -> Report:  # fmt: skip
     p50 = {name: Summary.of([one.p50 for one in found]) for name, found in rounds.items()}
     p99 = {name: Summary.of([one.p99 for one in found]) for name, found in rounds.items()}
+    call_p50 = {name: Summary.of([one.call_p50 for one in found]) for name, found in rounds.items()}
+    call_p99 = {name: Summary.of([one.call_p99 for one in found]) for name, found in rounds.items()}
     table = Table(
         "latency",
-        ("", "p50 ms", "spread", "p99 ms", "spread", "p50 / bare loop"),
+        ("", "p50 ms", "spread", "p99 ms", "spread", "p50 / bare loop", "p50 from the call", "p99 from the call"),
         [
             (
                 f"{name} {others[name].version}" if name in others and name != "bare" else name,
                 f"{p50[name].median:.2f}", f"{p50[name].low:.2f}-{p50[name].high:.2f}",
                 f"{p99[name].median:.2f}", f"{p99[name].low:.2f}-{p99[name].high:.2f}",
                 f"{p50[name].median / max(p50['bare'].median, 1e-3):.2f} x",
+                f"{call_p50[name].median:.2f}", f"{call_p99[name].median:.2f}",
             )
             for name in rounds
         ],
@@ -172,8 +180,8 @@ def _report(
     ratio = p50["service"].median / max(p50["bare"].median, 1e-3)
     line = (
         f"latency: {p50['service'].median:.2f} ms from commit to handler start (p99 {p99['service'].median:.2f} ms) on "
-        f"an idle system, {ratio:.2f} x the time of a bare LISTEN loop ({settings['processes']} workers, "
-        f"{settings['jobs']} jobs a round; {ground.where()})"
+        f"an idle system, {ratio:.2f} x the time of a bare LISTEN loop, and {call_p50['service'].median:.2f} ms from "
+        f"the call of `enqueue` ({settings['processes']} workers, {settings['jobs']} jobs a round; {ground.where()})"
     )
     shown = [
         Shown(
@@ -203,6 +211,8 @@ def _report(
             "steps_ms": steps,
             "p50_ms": {name: one.as_dict() for name, one in p50.items()},
             "p99_ms": {name: one.as_dict() for name, one in p99.items()},
+            "p50_from_call_ms": {name: one.as_dict() for name, one in call_p50.items()},
+            "p99_from_call_ms": {name: one.as_dict() for name, one in call_p99.items()},
             "versions": {name: one.version for name, one in others.items()},
         },
         [table, made_of],

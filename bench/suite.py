@@ -1,10 +1,10 @@
 """Runs all benches and writes their page: `python -m bench all --out docs/benchmarks.md`.
 
-The benches run one after another, with the arguments in suite.toml. Each returns its tables, chart and targets, which
-fill the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and the reason for each
-missed target. Everything else on the page is generated.
+The benches run one after another, with the arguments in suite.toml. Each returns its tables and its chart, which fill
+the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and what bounds its figures.
+Everything else on the page is generated. Targets are printed, and stay off the page.
 
-Each section names its own machine and targets. So `--only` replaces some sections and keeps the others.
+Each section names its own commit and machine. So `--only` replaces some sections and keeps the others.
 
 Always true: a bench that fails is named on the page with its error, and the exit code says so.
 """
@@ -19,8 +19,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from bench.peers.registry import PEERS
 from bench.tools.chart import draw
-from bench.tools.report import Bench, Report, Say, Shown, Table, as_dict
+from bench.tools.report import Bench, Report, Say, as_dict, targets
 
 HELP: Final = "run all benches (about an hour) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
@@ -42,6 +43,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
     parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
+    parser.add_argument("--rounds", type=int, metavar="N", help="rounds of the benches that have several")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the servers' files go (default: temporary)")
 
@@ -52,27 +54,33 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
     names = list(filter(None, options.only.split(","))) or list(plan["run"])
     if unknown := [name for name in names if name not in benches]:
         raise SystemExit(f"unknown benches: {', '.join(unknown)}; there are {', '.join(benches)}")
+    if unknown := [peer for peer in options.peers.split(",") if peer not in ("all", "none", *PEERS)]:
+        raise SystemExit(f"unknown peers: {', '.join(unknown)}; there are {', '.join(PEERS)}")
     reports: dict[str, Report] = {}
     failed: dict[str, str] = {}
     commands: dict[str, str] = {}
     began = time.monotonic()
     for name in names:
         words = list(plan["small" if options.small else "run"].get(name, "").split())
-        if name in plan["peers"]["benches"] and options.peers != "none":
-            words += ["--against", options.peers]
+        parser = argparse.ArgumentParser(prog=name)
+        benches[name].arguments(parser)
+        if options.rounds and "--rounds" in words:
+            words[words.index("--rounds") + 1] = str(options.rounds)
+        if name in plan["peers"]["benches"]:
+            known = ("all", *parser.get_default("known_peers"))
+            if chosen := [peer for peer in options.peers.split(",") if peer in known]:
+                words += ["--against", ",".join(chosen)]
         commands[name] = " ".join([name, *words])
         if options.dir:
             words += ["--dir", str(options.dir)]
         say(f"\n== {name} {' '.join(words)}")
-        parser = argparse.ArgumentParser(prog=name)
-        benches[name].arguments(parser)
         try:
             reports[name] = benches[name].run(parser.parse_args(words), say)
         except (Exception, SystemExit) as error:  # one bench that cannot measure does not end the others
             failed[name] = f"{type(error).__name__}: {str(error).splitlines()[0] if str(error) else ''}"
             say(f"{name} failed: {failed[name]}")
         else:
-            say(reports[name].line)
+            say(targets(reports[name]) + reports[name].line)
     _write(options, plan, commands, reports, failed)
     say(f"\nwritten: {options.out} ({(time.monotonic() - began) / 60:.1f} minutes)")
     return 1 if failed else 0
@@ -98,14 +106,14 @@ def _write(
             file = charts / f"{name}.svg"
             draw(report.chart, file)
             text += [f"![{report.chart.title}]({file.relative_to(options.out.parent)})", ""]
-        if report.shown:
-            text += [_target_table(report.shown), "", *_missed(report.shown, plan["bounds"])]
+        for paragraph in plan["bounds"].get(name, ()):
+            text += [_wrapped(paragraph), ""]
         sections[name] = "\n".join([*text, _wrapped(f"`python -m bench {commands[name]}`. {_machine(report.figures)}")])
     for name, error in failed.items():
         sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
     sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
-    filled = (_HERE / "benchmarks.md.in").read_text().replace("{{targets}}", _targets(sections))
-    options.out.write_text(filled.replace("{{sections}}", "\n\n".join(sections.values())))
+    template = (_HERE / "benchmarks.md.in").read_text()
+    options.out.write_text(template.replace("{{sections}}", "\n\n".join(sections.values())))
     if options.readme:
         options.readme.write_text(_with_headlines(options.readme.read_text(), plan["readme"]["benches"], reports))
     if options.figures:
@@ -136,28 +144,10 @@ def _wrapped(text: str, indent: str = "") -> str:
     return textwrap.fill(text, 118, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-def _target_table(shown: Sequence[Shown]) -> str:
-    rows = [(one.figure, one.wanted, one.measured, "yes" if one.reached else "**no**") for one in shown]
-    return Table("", ("target", "wanted", "measured", "reached"), rows).markdown()
-
-
-def _missed(shown: Sequence[Shown], bounds: dict[str, str]) -> list[str]:
-    """A paragraph for each reason why targets were not reached."""
-    missed: dict[str, list[str]] = {}
-    for one in shown:
-        if not one.reached:
-            missed.setdefault(bounds.get(one.key, "The reason is not known yet."), []).append(one.wanted)
-    return [_wrapped(f"**Not reached** ({'; '.join(wanted)}). {reason}") + "\n" for reason, wanted in missed.items()]
-
-
-def _targets(sections: dict[str, str]) -> str:
-    rows = [
-        (f"[{name}](#{name})", str(text.count(" yes |\n")), str(text.count(" **no** |\n")))
-        for name, text in sections.items()
-    ]
-    return Table("", ("bench", "targets reached", "not reached"), rows).markdown()
-
-
 def _machine(figures: dict[str, Any]) -> str:
     facts = {**figures.get("machine", {}), **figures.get("postgresql", {})}
-    return "Measured with " + ", ".join(f"{key} {value}" for key, value in facts.items()) + "."
+    return (
+        f"Measured at commit {facts.pop('commit', 'unknown')}, with "
+        + ", ".join(f"{key} {value}" for key, value in facts.items())
+        + "."
+    )

@@ -6,13 +6,14 @@
     plain.py     inserts into a table without trigger  own.py    the service's own producer
     pgqueuer.py, procrastinate.py, oban.py, graphile.mjs, pgboss.mjs
     dbos.py, absurd.py           jobs of many steps, for the bench `steps`
+    django_db.py                 django-tasks-db, for the bench `features`; django_*.py: its project
 
 A peer is one program with five commands, run in the peer's own environment:
 
     setup URL                      creates its tables
-    fill URL N [CALLS]             N jobs by one bulk call, CALLS times over -> {"seconds": ...}
+    fill URL N [CALLS [WARM]]      N jobs by one bulk call, CALLS times over -> {"seconds": ...}; WARM jobs before
     single URL N                   N jobs, one commit each                   -> {"seconds": ...}
-    produce URL N LEAST MOST       N jobs, a pause of LEAST-MOST ms before   -> {"sent": [ns when its commit returned]}
+    produce URL N LEAST MOST       N jobs, a pause of LEAST-MOST ms before   -> {"called": [ns], "sent": [ns]}
     work URL CONCURRENCY MODE      {"ready": true}, waits for a line, works until it is killed; in mode `drain`
                                    {"done", "first", "last"} as it goes on, in mode `latency` {"n", "at"} per job
 

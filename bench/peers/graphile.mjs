@@ -1,10 +1,11 @@
 // graphile-worker: batches by its local queue and batched completion, as its page on performance says.
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import { NOTE, WAIT_MS, main, peer } from './shell.mjs'
+import { FEATURE, KEYS, NOTE, WAIT_MS, key, main, peer } from './shell.mjs'
 
 const { makeWorkerUtils, run, Logger } = peer('graphile-worker')
 const quiet = new Logger(() => () => {})
+const keyed = (n) => FEATURE && { [FEATURE === 'order' ? 'queueName' : 'jobKey']: key(n) }
 
 main({
   async setup (url) {
@@ -18,7 +19,7 @@ main({
     return {
       one: (n) => utils.addJob('noop', { n, note: NOTE }),
       many: (count) => utils.addJobs(
-        Array.from({ length: count }, (_, n) => ({ identifier: 'noop', payload: { n, note: NOTE } })))
+        Array.from({ length: count }, (_, n) => ({ identifier: 'noop', payload: { n, note: NOTE }, ...keyed(n) })))
     }
   },
 
@@ -27,12 +28,14 @@ main({
     const utils = await makeWorkerUtils({ connectionString: url, logger: quiet })
     await utils.withPgClient((client) => client.query('select 1'))
     const throughput = { localQueue: { size: 500 }, completeJobBatchDelay: 0, failJobBatchDelay: 0 }
+    // With one named queue, a worker finds it still locked after each job, and by default sleeps for 2 s.
+    const tuning = FEATURE === 'order' && KEYS === 1 ? { pollInterval: 1 } : throughput
     const options = {
       connectionString: url,
       logger: quiet,
       noHandleSignals: true,
       taskList: { noop: async ({ n }) => { clock.seen(n); if (WAIT_MS) await sleep(WAIT_MS) } },
-      preset: { worker: { concurrentJobs: concurrency, maxPoolSize: 10, ...(clock.latency ? {} : throughput) } }
+      preset: { worker: { concurrentJobs: concurrency, maxPoolSize: 10, ...(clock.latency ? {} : tuning) } }
     }
     if (clock.latency) {
       await run(options)

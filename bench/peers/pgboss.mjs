@@ -1,9 +1,23 @@
 // pg-boss: keeps fetching batches while they come back full, and wakes by LISTEN.
+//
+// Jobs with keys rarely fill a batch, and work() would then sleep for half a second. So they get a loop of fetch() and
+// complete(), which is much faster.
 
-import { NOTE, main, peer } from './shell.mjs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { FEATURE, LIMIT, NOTE, key, main, peer } from './shell.mjs'
 
 const { PgBoss } = peer('pg-boss')
 const QUEUE = 'noop'
+const POLICY = { order: 'key_strict_fifo', unique: 'exclusive' }[FEATURE] ?? 'standard'
+const keyed = (n) => FEATURE && (FEATURE === 'limit' ? { group: { id: key(n) } } : { singletonKey: key(n) })
+
+async function fetchForEver (boss, batchSize, handler) {
+  for (;;) {
+    const jobs = await boss.fetch(QUEUE, { batchSize, ...(LIMIT ? { groupConcurrency: LIMIT } : {}) })
+    await handler(jobs)
+    await (jobs.length ? boss.complete(QUEUE, jobs.map(({ id }) => id)) : sleep(5))
+  }
+}
 
 async function started (url, max, options = {}) {
   const boss = new PgBoss({ connectionString: url, max, useListenNotify: true, ...options })
@@ -15,7 +29,7 @@ async function started (url, max, options = {}) {
 main({
   async setup (url) {
     const boss = await started(url, 2)
-    await boss.createQueue(QUEUE, { notify: true })
+    await boss.createQueue(QUEUE, { notify: true, policy: POLICY })
     await boss.stop({ graceful: false })
   },
 
@@ -23,7 +37,7 @@ main({
     const boss = await started(url, 1, { supervise: false, schedule: false })
     return {
       one: (n) => boss.send(QUEUE, { n, note: NOTE }),
-      many: (count) => boss.insert(QUEUE, Array.from({ length: count }, (_, n) => ({ data: { n, note: NOTE } })))
+      many: (count) => boss.insert(QUEUE, Array.from({ length: count }, (_, n) => ({ data: { n, note: NOTE }, ...keyed(n) })))
     }
   },
 
@@ -38,7 +52,7 @@ main({
       await clock.go()
     } else {
       await clock.go()
-      await boss.work(QUEUE, options, handler)
+      await (FEATURE ? fetchForEver(boss, concurrency, handler) : boss.work(QUEUE, options, handler))
     }
   }
 })

@@ -1,4 +1,4 @@
-"""pgqueuer, on asyncpg."""
+"""pgqueuer, on asyncpg. Its limits belong to entrypoints, so each key of a limit is an entrypoint."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver
 from pgqueuer.queries import Queries
 
-from bench.peers.shell import NOTE, WAIT_S, Clock, Producer, main
+from bench.peers.shell import FEATURE, KEYS, LIMIT, NOTE, WAIT_S, Clock, Producer, key, main
 
 
 class _Producer:
@@ -23,7 +23,9 @@ class _Producer:
 
     async def many(self, count: int) -> None:
         payloads = [json.dumps({"n": n, "note": NOTE}).encode() for n in range(count)]
-        await self._queries.enqueue(["noop"] * count, payloads, [0] * count)
+        names = [*map(key, range(count))] if LIMIT else ["noop"] * count
+        unique = {"dedupe_key": [*map(key, range(count))], "on_conflict": "skip"} if FEATURE == "unique" else {}
+        await self._queries.enqueue(names, payloads, [0] * count, **unique)
 
 
 class Pgqueuer:
@@ -51,7 +53,8 @@ class Pgqueuer:
             if WAIT_S:
                 await asyncio.sleep(WAIT_S)
 
-        queuer.entrypoint("noop")(noop)
+        for name in map(key, range(KEYS)) if LIMIT else ["noop"]:
+            queuer.entrypoint(name, concurrency_limit=LIMIT)(noop)
         if clock.latency:
             running = queuer.run(batch_size=10)
             await clock.go()

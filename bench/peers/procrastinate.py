@@ -7,7 +7,7 @@ from typing import Any
 
 from procrastinate import App, PsycopgConnector
 
-from bench.peers.shell import NOTE, WAIT_S, Clock, Producer, main
+from bench.peers.shell import FEATURE, NOTE, WAIT_S, Clock, Producer, key, main
 
 
 def _app(url: str, clock: Clock | None = None) -> tuple[Any, Any]:
@@ -30,7 +30,13 @@ class _Producer:
         await self._task.defer_async(n=n, note=NOTE)
 
     async def many(self, count: int) -> None:
-        await self._task.batch_defer_async(*({"n": n, "note": NOTE} for n in range(count)))
+        if not FEATURE:
+            await self._task.batch_defer_async(*({"n": n, "note": NOTE} for n in range(count)))
+            return
+        # A task's own bulk call gives all jobs the same lock.
+        deferrer, lock = self._task.configure(), "lock" if FEATURE == "order" else "queueing_lock"
+        jobs = [deferrer.job.evolve(task_kwargs={"n": n, "note": NOTE}, **{lock: key(n)}) for n in range(count)]
+        await deferrer.job_manager.batch_defer_jobs_async(jobs)
 
 
 class Procrastinate:

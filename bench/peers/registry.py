@@ -19,6 +19,7 @@ class Peer:
         processes, concurrency: Its workers in `drain`, and what each runs at once.
         bulk: The maximum number of jobs in one bulk call.
         durable: Its jobs have steps; only the bench `steps` runs it.
+        django: It runs Django's tasks; only the bench `features` runs it.
     """
 
     name: str
@@ -31,6 +32,7 @@ class Peer:
     concurrency: int = 50
     bulk: int = 10_000
     durable: bool = False
+    django: bool = False
 
 
 _ALL: Final = (
@@ -68,8 +70,13 @@ _ALL: Final = (
         "select count(*) from absurd.t_bench where state in ('pending', 'running', 'sleeping')",
         ("absurd-sdk", "absurdctl", "psycopg[binary]", "uvloop"), concurrency=50, durable=True,
     ),
+    Peer(
+        "django-tasks-db", "python", "django_db",
+        "select count(*) from django_tasks_database_dbtaskresult where status in ('READY', 'RUNNING')",
+        ("django-tasks-db", "django-tasks", "psycopg[binary]"), django=True,
+    ),
 )  # fmt: skip
 
 PEERS: Final[Mapping[str, Peer]] = MappingProxyType({peer.name: peer for peer in _ALL})
-OTHERS: Final = tuple(peer.name for peer in _ALL if peer.kind != "here" and not peer.durable)
+OTHERS: Final = tuple(peer.name for peer in _ALL if peer.kind != "here" and not peer.durable and not peer.django)
 DURABLE: Final = tuple(peer.name for peer in _ALL if peer.durable)

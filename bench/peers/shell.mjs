@@ -4,9 +4,16 @@ import { createRequire } from 'node:module'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-export const NOTE = process.env.BENCH_NOTE // both are set by bench/tools/workload.py
+export const NOTE = process.env.BENCH_NOTE // all are set by bench/tools/workload.py
 export const WAIT_MS = Number(process.env.BENCH_WAIT_MS)
+export const FEATURE = process.env.BENCH_FEATURE
+export const LIMIT = Number(process.env.BENCH_LIMIT)
+export const KEYS = Number(process.env.BENCH_KEYS)
 const REPORT_EVERY_MS = 50
+
+// The key of job n for FEATURE.
+let unique = 0
+export const key = (n) => FEATURE === 'unique' ? `job:${unique++}` : `account:${n % KEYS}`
 
 // A peer's packages are in its own folder, not beside this file.
 export const peer = createRequire(process.env.PEER_HOME + '/')
@@ -57,6 +64,7 @@ export async function main (program) {
   const producer = await program.producer(url)
   const [count, ...rest] = words.map(Number)
   if (command === 'fill') {
+    if (rest[1]) await producer.many(rest[1])
     const began = now()
     for (let call = 0; call < (rest[0] ?? 1); call++) await producer.many(count)
     report({ seconds: (now() - began) / 1e9 })
@@ -66,13 +74,15 @@ export async function main (program) {
     for (let n = 0; n < count; n++) await producer.one(n)
     report({ seconds: (now() - began) / 1e9 })
   } else if (command === 'produce') {
+    const called = []
     const sent = []
     for (let n = 0; n < count; n++) {
       await sleep(rest[0] + Math.random() * (rest[1] - rest[0]))
+      called.push(now())
       await producer.one(n)
       sent.push(now())
     }
-    report({ sent })
+    report({ called, sent })
   } else {
     throw new Error(`no such command: ${command}`)
   }

@@ -4,6 +4,7 @@ It runs in the peers' own environments, so it imports nothing but the standard l
 """
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -13,12 +14,21 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-NOTE = os.environ.get("BENCH_NOTE", "")  # both are set by bench/tools/workload.py
+NOTE = os.environ.get("BENCH_NOTE", "")  # all are set by bench/tools/workload.py
 WAIT_S = float(os.environ.get("BENCH_WAIT_MS", "0")) / 1000
+FEATURE = os.environ.get("BENCH_FEATURE", "")
+KEYS = int(os.environ.get("BENCH_KEYS", "1"))
+LIMIT = int(os.environ.get("BENCH_LIMIT", "0"))
 STEPS = 10
 LONG_STEPS, LONG_S = 999, 0.1  # longer than the bench kills processes
 MARKS = 1_000
 _REPORT_EVERY_S = 0.05
+_unique = itertools.count()
+
+
+def key(n: int) -> str:
+    """The key of job *n* for FEATURE."""
+    return f"job:{next(_unique)}" if FEATURE == "unique" else f"account:{n % KEYS}"
 
 
 class Producer(Protocol):
@@ -119,8 +129,7 @@ def main(program: Program) -> None:
     if command == "setup":
         run(program.setup(url))
     elif command == "fill":
-        count, calls = int(words[0]), int(words[1]) if len(words) > 1 else 1
-        run(_fill(program, url, count, calls))
+        run(_fill(program, url, *map(int, words)))
     elif command == "single":
         run(_single(program, url, int(words[0])))
     elif command == "produce":
@@ -131,8 +140,10 @@ def main(program: Program) -> None:
         raise SystemExit(f"no such command: {command}")
 
 
-async def _fill(program: Program, url: str, count: int, calls: int) -> None:
+async def _fill(program: Program, url: str, count: int, calls: int = 1, warm: int = 0) -> None:
     async with program.producer(url) as producer:
+        if warm:
+            await producer.many(warm)
         began = time.monotonic()
         for _ in range(calls):
             await producer.many(count)
@@ -149,10 +160,11 @@ async def _single(program: Program, url: str, count: int) -> None:
 
 
 async def _produce(program: Program, url: str, count: int, least_ms: float, most_ms: float) -> None:
-    sent = []
+    called, sent = [], []
     async with program.producer(url) as producer:
         for n in range(count):
             await asyncio.sleep(random.uniform(least_ms, most_ms) / 1000)
+            called.append(time.monotonic_ns())
             await producer.one(n)
             sent.append(time.monotonic_ns())
-    report({"sent": sent})
+    report({"called": called, "sent": sent})

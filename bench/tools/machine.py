@@ -3,6 +3,7 @@
 import os
 import platform
 import statistics
+import subprocess
 import time
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,9 @@ _TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
 def facts(directory: Path) -> dict[str, Any]:
-    """The machine, and the disk under *directory*."""
+    """The code, the machine, and the disk under *directory*."""
     return {
+        "commit": _commit(),
         "cpu": _cpu_model(),
         "cores": len(os.sched_getaffinity(0)),
         "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
@@ -58,6 +60,20 @@ def _stat(pid: int) -> list[str]:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return []
+
+
+def _commit() -> str:
+    """The commit of this tree, and whether the measured code differs from it."""
+
+    def git(*words: str) -> str:
+        place = Path(__file__).resolve().parents[2]
+        return subprocess.run(["git", *words], cwd=place, capture_output=True, text=True, check=True).stdout.strip()
+
+    try:
+        changed = git("status", "--porcelain", "--", "supervisor", "bench")
+        return git("rev-parse", "--short", "HEAD") + (" plus changes" if changed else "")
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
 
 
 def _cpu_model() -> str:

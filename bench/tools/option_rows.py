@@ -35,6 +35,11 @@ class Row:
     floor: str | None = None
     bulk: bool = False
 
+    @property
+    def waits(self) -> bool:
+        """Whether each job waits for round trips of its own. Then a delay makes the row several times as slow."""
+        return self.floor is not None or (self.base is not None and ROWS[self.base].floor is not None)
+
 
 def _each(source: str) -> str:
     return f"select count(*) = %(jobs)s from {source}"
@@ -61,7 +66,7 @@ _WITHIN_RATE: Final = (
 _ORDERED: Final = {"ordering_key": "account:{account}"}
 
 ROWS: Final = {
-    "empty": Row("nothing", 40_000, (_DONE,)),
+    "empty": Row("nothing (empty)", 40_000, (_DONE,)),
     "transaction-floor": Row("floor: psycopg alone", 3_000, (_REMOVED, _WRITTEN), floor=floors.TRANSACTION),
     "transaction": Row(
         "`job.transaction()` and one insert", 3_000, (_DONE, _WRITTEN), "transaction-floor", 0.7, jobs.write

@@ -63,7 +63,7 @@ class Shown:
     """A target and the measured value.
 
     Attributes:
-        key: The key in the section [bounds] of suite.toml, which says why a target was not reached.
+        key: Its name in the JSON output.
         figure: What is measured.
         wanted: The target as text, with its number.
         measured: The measured value as text, with its number.
@@ -99,6 +99,12 @@ class Report:
     tables: Sequence[Table] = ()
     chart: Chart | None = None
     shown: Sequence[Shown] = ()
+
+
+def targets(report: Report) -> str:
+    """The table of its targets, with an empty line after it. The text is empty if it has none."""
+    rows = [(one.figure, one.wanted, one.measured, "yes" if one.reached else "NO") for one in report.shown]
+    return Table("", ("target", "wanted", "measured", "reached"), rows).markdown() + "\n\n" if rows else ""
 
 
 def as_dict(name: str, report: Report) -> dict[str, Any]:

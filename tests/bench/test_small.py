@@ -9,11 +9,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from bench.suite import BEGIN, END
+from bench.tools.option_rows import ROWS
 from bench.tools.server import BenchServer
 from tests.support import servers, warm
 from tests.support.sizes import FULL
@@ -22,7 +24,11 @@ ROOT = Path(__file__).parents[2]
 
 # The bench, its size, and what it promises to show.
 SMALL: dict[str, tuple[str, set[str] | None]] = {
-    "options": ("--jobs 40 --rounds 1 --processes 1", None),
+    "options": (
+        "--jobs 40 --rounds 1 --processes 1 --no-trips",
+        {f"options-{name}" for name, row in ROWS.items() if row.least},
+    ),
+    "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
@@ -132,6 +138,23 @@ def test_a_bench_runs_to_its_end(name: str, bench: Callable[..., str], bench_ser
     assert list(place.glob("bench-*")) == [], "the files of its services are gone"
 
 
+def test_round_trips_are_counted_and_each_takes_the_delay(bench: Callable[..., str]) -> None:
+    words = "options --json --rows order-floor --jobs 50 --rounds 1 --delay-ms 0,5"
+    runs = json.loads(bench(*words.split()))["by_delay_ms"]
+    [near], [far] = (runs[delay]["rounds"]["order-floor"] for delay in ("0", "5"))
+    assert near["trips"] == far["trips"] == 2
+    assert far["rate"] < 1 / (2 * 0.0049)
+
+
+def test_a_row_whose_jobs_do_not_have_their_effect_gives_no_figure(
+    bench: Callable[..., str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(ROWS, "bulk-unique", replace(ROWS["bulk-unique"], options={}))
+    monkeypatch.setattr("bench.tools.stage._EFFECTS_S", 0)
+    with pytest.raises(RuntimeError, match="have not done what they should"):
+        bench("options", "--rows", "bulk-unique", "--jobs", "10")
+
+
 def test_every_bench_has_a_test() -> None:
     from bench.__main__ import BENCHES
 
@@ -149,16 +172,19 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     )
     page, readme = place / "page.md", place / "README.md"
     readme.write_text(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: old\n  old figures\n{END}\nafter\n")
-    page.write_text("# Benchmarks\n\n## drain\n\n| kept | **no** |\n\nkept\n\n## lab\n\nold figures\n")
+    page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## lab\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
-    bench("all", "--small", "--only", "lab,shutdown,idle", "--peers", "none", *files)
+    said = bench("all", "--small", "--only", "lab,shutdown,idle", "--peers", "none", *files)
     text = page.read_text()
     assert list(place.glob("bench-*")) == [], "the files of its servers and services are gone"
     assert "{{" not in text
-    assert "| lab of 500 jobs, one sleeps 900 ms: median" in text
+    assert "| the longest job |" in text
+    assert "| lab of 500 jobs, one sleeps 900 ms: median" in said, "targets are printed"
+    assert "| target " not in text
+    assert "**What bounds it.** The parent process polls" in text
+    assert re.search(r"Measured at commit ([0-9a-f]{7,}|unknown)", " ".join(text.split()))
     assert "## shutdown" in text
-    assert "## drain\n\n| kept | **no** |\n\nkept\n\n## idle" in text, "what was not measured again stays"
-    assert re.search(r"\(#drain\) +\| +0 \| +1 \|", text)
+    assert "## drain\n\n| kept |\n\nkept\n\n## idle" in text, "what was not measured again stays"
     assert "old figures" not in text
     found = json.loads((place / "figures.json").read_text())
     assert found["figures"].keys() == {"lab", "shutdown", "idle"}
