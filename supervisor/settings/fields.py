@@ -154,7 +154,7 @@ class Fields(BaseSettings):
     prefetch: int | None = _setting(
         "How many jobs one worker may claim in advance, beyond those that it runs.",
         None,
-        says=f"{PREFETCH}; for short jobs as many as start within 20 ms, at most {PREFETCH_SHORT}",
+        says=f"{PREFETCH}; for short jobs as many as start within 50 ms, at most {PREFETCH_SHORT}",
         ge=0,
         le=1000,
     )

@@ -17,7 +17,7 @@ from supervisor.model.batch import MAX_BATCH
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 
 _PREFETCH_FOR_S: Final = 0.05
-_SHORT_FOR_S: Final = 0.02
+_REFILL_FOR_S: Final = 0.01
 _LIMITED_FOR_S: Final = 0.05
 _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
@@ -54,7 +54,7 @@ class Capacity:
     # ---- how many to claim
 
     def room(self, used: int, waiting: int, running: int) -> int:
-        """How many jobs to claim now: enough to fill slots and backlog, or 0 if the backlog is more than half full.
+        """How many jobs to claim now: enough to fill slots and backlog, or 0 if the backlog is not low yet.
 
         Args:
             used: How many slots are taken.
@@ -65,19 +65,29 @@ class Capacity:
             most = self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH  # as many as the scoreboard holds
             return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running))
         prefetch = self._prefetch_now()
-        return 0 if waiting > prefetch // 2 else max(0, self.slots + prefetch - used - waiting)
+        return 0 if waiting > self._low(prefetch) else max(0, self.slots + prefetch - used - waiting)
 
     def _prefetch_now(self) -> int:
         """How many jobs may wait here now, judged by how long recent jobs ran.
 
-        These are as many as the slots start within _PREFETCH_FOR_S, and at most `prefetch`. Jobs that are so short that
-        more of them start within _SHORT_FOR_S may exceed that. Others may not, because another worker may be idle.
+        These are as many as the slots start within _PREFETCH_FOR_S. More may not wait, because another worker may be
+        idle.
         """
         if self._mean_s <= 0:
             return self._prefetch
         usual = min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
-        short_s = self._least_mean_s or self._mean_s  # a wait for a processor does not make jobs long
-        return max(usual, min(self._prefetch_short, int(self.slots * _SHORT_FOR_S / short_s)))
+        short = self._start_within(_PREFETCH_FOR_S)
+        return max(usual, min(self._prefetch_short, short)) if short > self._prefetch else usual
+
+    def _low(self, prefetch: int) -> int:
+        """How few jobs wait when it is time to claim. A claim costs as much as several jobs, so it should be large."""
+        if prefetch <= self._prefetch:
+            return prefetch // 2
+        return min(prefetch // 2, max(self._prefetch // 2, self._start_within(_REFILL_FOR_S)))
+
+    def _start_within(self, seconds: float) -> int:
+        # A wait for a processor does not make jobs long.
+        return int(self.slots * seconds / (self._least_mean_s or self._mean_s))
 
     def limited_room(self, used: int, waiting: int) -> int:
         """How many jobs to claim now from queues with a limit. *waiting* such jobs wait here already.

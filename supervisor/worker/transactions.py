@@ -20,7 +20,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
-from supervisor.db.queries.run_ends import Cost, End, finish, finish_sync, note_spent, note_spent_sync
+from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
+from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.job import Lend
 from supervisor.model.steps import inside_step
@@ -96,7 +97,8 @@ class HandlerTransaction:
             self._conn = await self._stack.enter_async_context(self._transactions.pools.connection())
             self._run.use_connection(self._conn)
             self._stack.callback(self._run.use_connection, None)
-            await self._stack.enter_async_context(async_transaction(self._conn))
+            if not commits_too(self._conn):
+                await self._stack.enter_async_context(async_transaction(self._conn))
         except BaseException:
             await self._stack.aclose()
             raise
@@ -111,11 +113,12 @@ class HandlerTransaction:
             async with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(await stack.__aexit__(kind, error, trace))
-                if not self._run.lost:
-                    self._run.check_whole()
-                if self._run.lost or not await self._send_last():
+                of, last = self._transactions, self._checked_last()
+                await note_spent(self._conn, of.schema, of.session(), self._costs())
+                accepted = commits_too(self._conn)  # unless an answer says otherwise
+                accepted = await send_last(self._conn, of.schema, last)
+                if not accepted:
                     raise LeaseLost(self._run.job.id)
-                accepted = True
             self._committed()
         finally:
             self._ended(accepted)
@@ -128,7 +131,8 @@ class HandlerTransaction:
             self._conn = self._stack.enter_context(
                 self._transactions.pools.sync_connection(run.deadline, run.use_connection)
             )
-            self._stack.enter_context(self._conn.transaction())
+            if not commits_too(self._conn):
+                self._stack.enter_context(self._conn.transaction())
         except BaseException:
             if time.monotonic() >= self._run.deadline:
                 self._run.stop("timeout")  # the event loop's own timer is about to do the same
@@ -145,23 +149,30 @@ class HandlerTransaction:
             with self._stack.pop_all() as stack:
                 if error is not None:
                     return bool(stack.__exit__(kind, error, trace))
-                if not self._run.lost:
-                    self._run.check_whole()
-                if self._run.lost or not self._send_last_sync():
+                of, last = self._transactions, self._checked_last()
+                note_spent_sync(self._conn, of.schema, of.session(), self._costs())
+                accepted = commits_too(self._conn)  # unless an answer says otherwise
+                accepted = send_last_sync(self._conn, of.schema, last)
+                if not accepted:
                     raise LeaseLost(self._run.job.id)
-                accepted = True
             self._committed()
         finally:
             self._ended(accepted)
         return None
 
-    async def _send_last(self) -> bool:
-        """Send the last statement; whether the run still holds its job."""
+    def _checked_last(self) -> LastStatement:
+        if self._run.lost:
+            raise LeaseLost(self._run.job.id)
+        self._run.check_whole()
+        return self._last()
+
+    def _last(self) -> LastStatement:
+        """The last statement. Raise if the transaction must not commit."""
         raise NotImplementedError
 
-    def _send_last_sync(self) -> bool:
-        """Do what `_send_last` does, on a sync connection."""
-        raise NotImplementedError
+    def _costs(self) -> list[Cost]:
+        """What is to be stored before the last statement."""
+        return []
 
     def _ending(self, well: bool) -> None:
         """The block has ended, *well* or with an error."""
@@ -170,7 +181,7 @@ class HandlerTransaction:
         """The commit was confirmed."""
 
     def _ended(self, accepted: bool) -> None:
-        """The transaction is over. *accepted*: the last statement was sent and accepted, before the commit."""
+        """The transaction is over. *accepted*: its commit was sent, and no answer has said that the job is lost."""
 
 
 class FinishingTransaction(HandlerTransaction):
@@ -197,33 +208,16 @@ class FinishingTransaction(HandlerTransaction):
         self._run.ends_on = super().__enter__()
         return self._conn
 
-    async def _send_last(self) -> bool:
-        of = self._transactions
+    def _last(self) -> LastStatement:
         if (steps := self._steps) is not None:
             steps.check_end()
-        if not self._held:
-            return False
-        await note_spent(self._conn, of.schema, of.session(), self._costs())
-        return await finish(self._conn, of.schema, of.session(), self._ends(), of.keep)
-
-    def _send_last_sync(self) -> bool:
-        of = self._transactions
-        if (steps := self._steps) is not None:
-            steps.check_end()
-        if not self._held:
-            return False
-        note_spent_sync(self._conn, of.schema, of.session(), self._costs())
-        return finish_sync(self._conn, of.schema, of.session(), self._ends(), of.keep)
-
-    @property
-    def _held(self) -> bool:
-        return not any(run.lost for run in self._runs)
+        if any(run.lost for run in self._runs):
+            raise LeaseLost(self._run.job.id)
+        of, ends = self._transactions, [(run.ack(), *run.kept()) for run in self._runs]
+        return finishing(of.session(), ends, of.keep)
 
     def _costs(self) -> list[Cost]:
         return [(*run.key, run.spent) for run in self._runs if run.spent is not None]
-
-    def _ends(self) -> list[End]:
-        return [(run.ack(), *run.kept()) for run in self._runs]
 
     def _ending(self, well: bool) -> None:
         self._run.ends_on = None

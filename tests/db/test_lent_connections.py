@@ -1,12 +1,25 @@
-"""A connection that a handler borrows has nothing that an earlier handler has set."""
+"""A connection that a handler borrows has nothing that an earlier handler has set, and commits only a held job."""
 
+import asyncio
 import math
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import psycopg
+import pytest
 from psycopg.rows import dict_row
+from psycopg.types.string import TextLoader
+from psycopg_pool import PoolTimeout
 
+from supervisor.db.connections import async_pool, lent_connection
 from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.db.queries.last_statement import LastStatement, send_last
+from supervisor.db.queries.run_ends import finishing
+from supervisor.errors import LeaseLost
+from supervisor.model.claims import Ack
 from tests.support.database import Database
+from tests.support.queue import Held, Holder, close_session, enqueue
+from tests.support.waiting import wait_until_async
 
 STATE = """
 select pg_backend_pid(), current_user, current_setting('search_path'), current_setting('timezone'),
@@ -48,3 +61,149 @@ async def test_so_do_the_form_of_rows_and_the_class_of_cursors(db: Database) -> 
     finally:
         await pools.close()
     assert seen == [(42,)] * 4
+
+
+@asynccontextmanager
+async def of_one(db: Database) -> AsyncIterator[HandlerPools]:
+    made = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
+    try:
+        yield made
+    finally:
+        await made.close()
+
+
+def ending(holder: Holder, job: Held, result: str | None = None) -> LastStatement:
+    return finishing(holder.session, [(Ack(job.id, job.token, 0.001, job.tid), result, 60.0)], 2)
+
+
+def claimed(db: Database, count: int) -> tuple[Holder, list[Held]]:
+    db.execute("create table written (job bigint unique deferrable initially deferred)")
+    holder = Holder(db)
+    enqueue(holder.conn, count)
+    return holder, holder.claim(count).jobs
+
+
+async def test_so_do_adapters(db: Database) -> None:
+    async with of_one(db) as pools:
+        seen = []
+        for _ in range(2):
+            async with pools.connection() as lent:
+                seen.append(await (await lent.execute("select 42")).fetchone())
+                lent.adapters.register_loader("int4", TextLoader)
+                seen.append(await (await lent.execute("select 42")).fetchone())
+            with pools.sync_connection(math.inf, lambda _: None) as sync:
+                seen.append(sync.execute("select 42").fetchone())
+                sync.adapters.register_loader("int4", TextLoader)
+        assert seen == [(42,), ("42",), (42,)] * 2
+
+
+async def test_a_loan_that_begins_with_the_last_commit_is_as_fresh(db: Database) -> None:
+    async with of_one(db) as pools:
+        holder, jobs = claimed(db, 4)
+        seen, ahead = [], []
+
+        async def run(job: Held) -> None:
+            async with pools.connection() as lent:
+                seen.append(await (await lent.execute(STATE)).fetchone())
+                await lent.execute("".join(f"set {one};" for one in CHANGES).encode())
+                lent.row_factory = dict_row
+                if job is jobs[2]:
+                    raise psycopg.Rollback
+                assert await send_last(lent, db.schema, ending(holder, job))
+                ahead.append(lent.begun_ahead)
+
+        await asyncio.gather(*map(run, jobs))
+        assert ahead == [True, True, False], "nobody waits for the last one"
+        assert len(set(seen)) == 1
+        assert db.statuses() == {"done": 3, "running": 1}
+
+
+@pytest.mark.parametrize("result", [None, '"é"'])
+@pytest.mark.parametrize("pipeline", [True, False])
+async def test_the_commit_that_travels_with_the_end_happens_only_if_the_job_is_held(
+    db: Database, result: str | None, pipeline: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with of_one(db) as pools:
+        monkeypatch.setattr(lent_connection, "_HAS_PIPELINE", pipeline)
+        holder, [stale, twice, good, closed] = claimed(db, 4)
+
+        async def run(job: Held, *, rows: int = 1) -> None:
+            async with pools.connection() as lent:
+                await lent.execute("insert into written select %s from generate_series(1, %s)", [job.id, rows])
+                if not await send_last(lent, db.schema, ending(holder, job, result)):
+                    raise LeaseLost(job.id)
+
+        lost, refused, done = await asyncio.gather(
+            run(stale._replace(token=stale.token - 1)), run(twice, rows=2), run(good), return_exceptions=True
+        )
+        assert (type(lost), type(refused), done) == (LeaseLost, psycopg.errors.UniqueViolation, None)
+        close_session(holder.conn, holder.session)
+        with pytest.raises(LeaseLost):
+            await run(closed)
+        assert db.rows("select job from written") == db.rows("select id from supervisor.history") == [(good.id,)]
+        assert db.rows("select value from supervisor.result") == ([("é",)] if result else [])
+        assert pools.stats() == {"open": 1, "idle": 1, "waiting": 0}
+
+
+async def test_a_handler_cannot_commit_early_or_with_an_open_savepoint(db: Database) -> None:
+    async with of_one(db) as pools:
+        holder, [job] = claimed(db, 1)
+        with pools.sync_connection(math.inf, lambda _: None) as sync:
+            for end in (sync.commit, sync.rollback):
+                with pytest.raises(psycopg.ProgrammingError, match="forbidden in the transaction of a job"):
+                    end()
+        async with pools.connection() as lent:
+            for end_async in (lent.commit, lent.rollback):
+                with pytest.raises(psycopg.ProgrammingError, match="forbidden in the transaction of a job"):
+                    await end_async()
+            async with lent.transaction():
+                with pytest.raises(psycopg.ProgrammingError, match="a savepoint or a pipeline in it is still open"):
+                    await send_last(lent, db.schema, ending(holder, job))
+        assert db.statuses() == {"running": 1}
+
+
+@pytest.mark.parametrize("ahead", [True, False])
+async def test_a_waiter_that_is_cancelled_as_its_turn_comes_loses_no_connection(db: Database, ahead: bool) -> None:
+    async with of_one(db) as pools:
+        holder, [job] = claimed(db, 1)
+
+        async def ask() -> object:
+            async with pools.connection() as lent:
+                return await (await lent.execute("select 1")).fetchone()
+
+        async with pools.connection() as lent:
+            waiter = asyncio.create_task(ask())
+            await wait_until_async(lambda: pools.stats()["waiting"])
+            if ahead:
+                assert await send_last(lent, db.schema, ending(holder, job))
+        waiter.cancel()
+        await asyncio.wait([waiter])
+        assert waiter.cancelled()
+        db.wait_for(
+            "select count(*) from pg_stat_activity where datname = current_database() and state like 'idle in%%'",
+            0,
+        )
+        assert await ask() == (1,)
+
+
+async def test_a_handler_may_borrow_in_an_event_loop_of_its_own(db: Database) -> None:
+    async with of_one(db) as pools:
+
+        async def ask() -> object:
+            async with pools.connection() as lent:
+                return await (await lent.execute("select pg_backend_pid()")).fetchone()
+
+        seen = await asyncio.gather(*(asyncio.to_thread(asyncio.run, ask()) for _ in range(4)), ask())
+        assert len(set(seen)) == 1
+
+
+async def test_waits_and_idle_connections_end_in_time(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(async_pool, "_LOOK_S", 0.01)
+    monkeypatch.setattr(async_pool, "MAX_IDLE_S", 0.0)
+    pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
+    async with pools.connection():
+        monkeypatch.setattr(pools, "_timeout_s", 0.01)
+        with pytest.raises(PoolTimeout):
+            await pools.connection().__aenter__()
+    await wait_until_async(lambda: pools.stats() == {"open": 0, "idle": 0, "waiting": 0})
+    await pools.close()

@@ -17,7 +17,7 @@ from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 LOST = 100 if FULL else 24
-STATEMENTS = ("open_session", "move_session", "work", "settle", "commit")
+STATEMENTS = ("open_session", "move_session", "work", "settle", "finish_job")
 Start = Callable[..., Service]
 
 
@@ -52,7 +52,7 @@ def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start
             return called if rng.random() < 0.5 else None
         if called == "settle":
             return called if rng.random() < 0.3 else None
-        return called if called in ("work", "commit") and rng.random() < 0.15 else None
+        return called if called in ("work", "finish_job") and rng.random() < 0.15 else None
 
     proxy.lose(rule)
     one = service(**through(proxy, processes=2, concurrency=5, retry_base_s=0.05))

@@ -24,7 +24,7 @@ waiting for notifications (listener.py).
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -86,11 +86,11 @@ select %(direct)s or pg_backend_pid() = %(pid)s::int,
           from unnest(%(forms)s::text[], %(as)s::text[]) as s (name, value)
          where current_setting(s.name) not like s.value || '%%')
 """
-# Undoes what a handler has set in a session. `reset all` leaves the role alone, and also undoes our own limits.
-_RESET: Final = """
-reset session authorization; reset role; reset all;
-select set_config(name, value, false) from (values {}) as s (name, value) where current_setting(name, true) is not null
-""".format(", ".join(f"('{name}', '{value}')" for name, value in {**_LIMITS, "statement_timeout": "0"}.items()))
+_HANDLER_LIMITS: Final = {**_LIMITS, "statement_timeout": "0"}
+KNOWN_LIMITS: Final = (
+    f"select name from unnest(array{list(_HANDLER_LIMITS)}) as name where current_setting(name, true) is not null"
+).encode()
+"""Asks which of the limits of a handler's session the server knows."""
 
 
 def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: float) -> str:
@@ -238,30 +238,17 @@ async def check_writable(conn: AsyncConnection) -> None:
         psycopg.Error: The connection does not work.
     """
     row = await (await conn.cursor(row_factory=tuple_row).execute(REFUSES, prepare=False)).fetchone()
-    _judge_writable(row)
-
-
-async def renew(conn: AsyncConnection) -> None:
-    """Do what `check_writable` does, and in the same round trip give the session the settings that it had at first.
-
-    Behind a pooler nothing is reset, because the session is not that of this connection (see `set_up`).
-    """
-    row = await (await conn.cursor(row_factory=tuple_row).execute(_renewal(conn), prepare=False)).fetchone()
-    _judge_writable(row)
-
-
-def renew_sync(conn: Connection) -> None:
-    """Do what `renew` does, on a sync connection."""
-    _judge_writable(conn.cursor(row_factory=tuple_row).execute(_renewal(conn), prepare=False).fetchone())
-
-
-def _renewal(conn: AsyncConnection | Connection) -> bytes:
-    return (REFUSES if conn.prepare_threshold is None else f"{REFUSES};{_RESET}").encode()
-
-
-def _judge_writable(row: tuple[Any, ...] | None) -> None:
     if row is None or row[0]:
         raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
+
+
+def reset_of(limits: Iterable[str]) -> str:
+    """The statements that undo what a handler has set in a session. *limits* is the answer to KNOWN_LIMITS.
+
+    `reset all` leaves the role alone, and also undoes our own limits.
+    """
+    ours = [f"set {name} = '{_HANDLER_LIMITS[name]}'" for name in limits]
+    return "; ".join(["reset session authorization", "reset role", "reset all", *ours])
 
 
 class Link:

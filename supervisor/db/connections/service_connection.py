@@ -47,6 +47,22 @@ def hang_up(conn: AsyncConnection | Connection) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
+async def wait_or_close(
+    conn: AsyncConnection, gen: PQGen[T], interval: float = _WAKES_S, timeout: float | None = None
+) -> T:
+    """Run the driver's generator *gen* on *conn*. If this is cancelled, close *conn* without a message."""
+    if DRIVER_LOSES_CANCELLATIONS:
+        gen = cancellable(gen)
+    try:
+        if timeout is None:
+            return await waiting.wait_async(gen, conn.pgconn.socket, interval)
+        return await waiting.wait_async(gen, conn.pgconn.socket, interval, timeout)
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        hang_up(conn)
+        conn.pgconn.finish()
+        raise
+
+
 class _AnyText(Loader):
     """Reads text as UTF-8. An invalid byte becomes `\\xfc`. JSON has no such escape, so such a payload is refused."""
 
@@ -88,16 +104,7 @@ class ServiceConnection(AsyncServerConnection):
 
         The driver limits a wait for notifications by *timeout*. Before release 3.3.6 it does so by *interval*.
         """
-        if DRIVER_LOSES_CANCELLATIONS:
-            gen = cancellable(gen)
-        try:
-            if timeout is None:
-                return await waiting.wait_async(gen, self.pgconn.socket, interval)
-            return await waiting.wait_async(gen, self.pgconn.socket, interval, timeout)
-        except (asyncio.CancelledError, KeyboardInterrupt):
-            hang_up(self)
-            self.pgconn.finish()
-            raise
+        return await wait_or_close(self, gen, interval, timeout)
 
     async def fetch(self, statement: Prepared, parameters: Mapping[str, object]) -> list[tuple[Any, ...]]:
         """Run *statement* outside of a transaction and return its rows.

@@ -1,15 +1,14 @@
 """The statements that store what came of runs, outside of a claim: results, failures, progress and costs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-import psycopg
 from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
 
 from supervisor.db.arrays import numbers, quoted, texts
-from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.sessions import SESSION_CLOSED
+from supervisor.db.fetch import rows, rows_sync
+from supervisor.db.queries.last_statement import LastStatement
 from supervisor.db.sending import array
 from supervisor.db.statements import statement
 from supervisor.model.claims import (
@@ -48,10 +47,14 @@ async def settle(
     return [SettledJob(*row) for row in found]
 
 
+End: TypeAlias = tuple[Ack, str | None, float]
+"""The end of a run that has succeeded: the ack, the result as JSON text or None, and how many seconds it is kept."""
+
+
 async def finish_with_results(
-    conn: AsyncConnection, schema: str, *, session: int, kept: Sequence[tuple[Ack, str, float]], keep: int
+    conn: AsyncConnection, schema: str, *, session: int, kept: Sequence[End], keep: int
 ) -> set[int]:
-    """Acknowledge runs and store their results. Each of *kept* is (ack, JSON text, seconds to keep it).
+    """Acknowledge runs and store their results.
 
     Returns:
         The ids that were acknowledged. A run that has lost its lease is missing.
@@ -64,7 +67,7 @@ async def finish_with_results(
     return {row[0] for row in found}
 
 
-def with_results(session: int, kept: Sequence[tuple[Ack, str, float]], keep: int) -> dict[str, object]:
+def with_results(session: int, kept: Sequence[End], keep: int) -> dict[str, object]:
     """The parameters of finish_with_results."""
     return {
         "session": session,
@@ -72,61 +75,18 @@ def with_results(session: int, kept: Sequence[tuple[Ack, str, float]], keep: int
         "claims": numbers([ack.token for ack, _, _ in kept]),
         "took": numbers([ack.took_s for ack, _, _ in kept]),
         "keep": keep,
-        "results": texts(str(value) for _, value, _ in kept),
-        "for_s": numbers([kept_s for _, _, kept_s in kept]),
+        "results": array([value for _, value, _ in kept]),
+        "for_s": numbers([None if value is None else kept_s for _, value, kept_s in kept]),
     }
 
 
-End: TypeAlias = tuple[Ack, str | None, float]
-"""The end of a run in the transaction of its handler: the ack, the result as JSON text, and how long it is kept."""
-
-
-async def finish(conn: AsyncConnection[Any], schema: str, session: int, ends: Sequence[End], keep: int) -> bool:
-    """Acknowledge jobs in the open transaction of their handler. Return False if the lease of one was lost.
-
-    So the handler's writes and the end of the jobs commit together.
-    """
-    try:
-        for name, parameters, count in finishing(session, ends, keep):
-            if _acked(name, await rows(conn, schema, name, **parameters)) != count:
-                return False
-    except psycopg.Error as error:
-        if error.sqlstate == SESSION_CLOSED:
-            return False
-        raise
-    return True
-
-
-def finish_sync(conn: SyncConnection[Any], schema: str, session: int, ends: Sequence[End], keep: int) -> bool:
-    """Do what `finish` does, on a sync connection."""
-    try:
-        for name, parameters, count in finishing(session, ends, keep):
-            if _acked(name, rows_sync(conn, schema, name, **parameters)) != count:
-                return False
-    except psycopg.Error as error:
-        if error.sqlstate == SESSION_CLOSED:
-            return False
-        raise
-    return True
-
-
-def finishing(session: int, ends: Sequence[End], keep: int) -> Iterator[tuple[str, dict[str, Any], int]]:
-    """The statements that acknowledge jobs: one for those with a result, one for the others.
-
-    Each comes with its parameters and the number of its jobs.
-    """
-    with_result = [(ack, result, kept_s) for ack, result, kept_s in ends if result is not None]
-    if with_result:
-        yield "finish_with_results", with_results(session, with_result, keep), len(with_result)
-    acks = [ack for ack, result, _ in ends if result is None]
-    if acks:
-        ids, claims, took = (numbers(column) for column in zip(*(ack[:3] for ack in acks), strict=True))
-        yield "finish", {"session": session, "ids": ids, "claims": claims, "took": took, "keep": keep}, len(acks)
-
-
-def _acked(name: str, answer: list[FetchedRow]) -> int:
-    """How many jobs a statement of `finishing` has acknowledged: one returns their ids, the other one their number."""
-    return len(answer) if name == "finish_with_results" else int(answer[0][0])
+def finishing(session: int, ends: Sequence[End], keep: int) -> LastStatement:
+    """The statement that acknowledges jobs in the transaction of their handler."""
+    ack, result, _ = ends[0]
+    if len(ends) > 1 or result is not None:
+        return LastStatement("finish_with_results", with_results(session, ends, keep), len(ends))
+    given: dict[str, object] = {"session": session, "id": ack.id, "claims": ack.token, "took": ack.took_s, "keep": keep}
+    return LastStatement("finish_job", given, None)
 
 
 async def say_progress(

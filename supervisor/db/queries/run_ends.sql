@@ -9,14 +9,8 @@ select id, status, due_in_s
                        %(keep)s, %(limit_s)s)
 
 
--- finish: acknowledge jobs inside the transaction of their handler. See functions/050_work.sql.
---
--- Returns  how many jobs were acknowledged. The leases of the others were lost.
--- Locks    the jobs' rows, until the handler's transaction ends.
-select (payload::jsonb ->> 'acked')::integer
-  from {schema}.work(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
-                     '{}', '{}', '{}', '{}', 0, '0', 0, null, 0, '{}', null, null, null)
- where lane is null
+-- finish_job: acknowledge one job in the transaction of its handler, or fail. See functions/055_results.sql.
+select {schema}.finish_job(%(session)s, %(id)s, %(claims)s, %(took)s, %(keep)s)
 
 
 -- finish_with_results: acknowledge jobs and store their results. See functions/055_results.sql.

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
 from supervisor.db.queries.commits import never_commit
-from supervisor.db.queries.run_ends import finishing
+from supervisor.db.queries.run_ends import with_results
 from supervisor.db.queries.steps import EndOfJob, noted, readable
 from supervisor.db.sending import array, ask, send
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
@@ -295,11 +295,8 @@ def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob 
 
 def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Operation[bool]:
     """Acknowledge a successful run and store its result. False if the session no longer holds the job."""
-    [(name, given, _)] = finishing(session, [(ack, result, kept_s)], KEEP_ALL)
-    if result is not None:
-        given["results"] = array([result])
-    rows = yield from ask(schema, name, **given)
-    return bool(rows and rows[0][0])
+    given = with_results(session, [(ack, result, kept_s)], KEEP_ALL)
+    return bool((yield from ask(schema, "finish_with_results", **given)))
 
 
 def store_steps(schema: str, session: int, notes: Sequence[StepNote]) -> Operation[bool]:

@@ -287,6 +287,8 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "replay_events": _OPERATOR,
     "drop_events": _OPERATOR,
     "finish_with_results": _WORKER,
+    "finish_job": _WORKER,
+    "refuse_commit": _WORKER,
     "tell_awaited": _WORKER,
     "await_results": ("producer", "worker", "operator"),
     "forget_awaited": ("producer", "worker", "operator"),

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
-from supervisor.db.queries.steps import StepNote, store_steps, store_steps_sync
+from supervisor.db.queries.last_statement import LastStatement
+from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import InvalidStep, LeaseLost
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Unstorable
@@ -204,13 +205,8 @@ class WorkerStepTransaction(HandlerTransaction):
     def _ended(self, accepted: bool) -> None:
         self._accepted = accepted
 
-    async def _send_last(self) -> bool:
-        of = self._transactions
-        return bool(await store_steps(self._conn, of.schema, of.session(), [self._note()]))
-
-    def _send_last_sync(self) -> bool:
-        of = self._transactions
-        return bool(store_steps_sync(self._conn, of.schema, of.session(), [self._note()]))
+    def _last(self) -> LastStatement:
+        return LastStatement("store_steps", noted(self._transactions.session(), [self._note()]), 1)
 
     def _text(self) -> str:
         try:

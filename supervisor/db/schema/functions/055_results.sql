@@ -1,11 +1,11 @@
 -- finish_with_results: acknowledge finished jobs and store what their handlers returned, in one commit.
 --
--- It is separate from work, so that the many acknowledgements without a result do not pay for it. It can also be called
--- in a handler's own transaction.
+-- It is separate from work, so that the many acknowledgements without a result do not pay for it. It also ends jobs in a
+-- handler's own transaction.
 --
 -- Moves    running -> done for (ids, claims).
--- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts. p_for_s: how many seconds each
---          result is kept. Both have the length of p_ids.
+-- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how many
+--          seconds each result is kept, or null. Both have the length of p_ids.
 -- Owed     An empty text says that the run ends a gathered job, and owes its result. The run then calls this once more:
 --          with the result, or with the empty text if it has none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
@@ -42,11 +42,12 @@ begin
         select g.id, coalesce(nullif(p_values[g.place], ''), 'null')::jsonb, v_now, v_now + make_interval(secs => p_for_s[g.place]),
                case when p_values[g.place] = '' then p_session end, case when p_values[g.place] = '' then p_claims[g.place] end
           from gone g
+         where p_values[g.place] is not null
             on conflict (job_id) do update
            set value = excluded.value, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
-    if exists (select from {schema}.job_after) then
+    if exists (select from {schema}.job_after l where l.parent = any (v_acked)) then
         perform {schema}.parents_ended(v_acked);
     end if;
     if v_gated is not null then
@@ -61,10 +62,63 @@ begin
         update {schema}.result r
            set value = coalesce(nullif(o.value, ''), 'null')::jsonb, owed_by = case when o.value = '' then 0 end
           from unnest(p_ids, p_claims, p_values) as o (id, claims, value)
-         where r.job_id = o.id and r.owed_claims = o.claims and o.id <> all (v_acked)
+         where r.job_id = o.id and r.owed_claims = o.claims and o.value is not null and o.id <> all (v_acked)
         returning r.job_id;
     end if;
     return query select unnest(v_acked);
+end
+$fn$;
+
+-- finish_job: acknowledge one job without a result, in the transaction of its handler.
+--
+-- It does what finish_with_results does. That takes twice as long for one job, because it works on arrays.
+-- Moves    running -> done.
+-- Params   as in work, for one job.
+-- Raises   QS004 if the job's lease was lost, or the session is closed.
+-- Locks    the job's row, until the handler's transaction ends.
+-- Index    job_pkey, session_pkey.
+create or replace function {schema}.finish_job(p_session bigint, p_id bigint, p_claims bigint, p_took float8, p_keep integer)
+returns void
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_now timestamptz := clock_timestamp();
+    g     record;
+begin
+    if current_setting('transaction_isolation') <> 'read committed' then
+        raise exception 'finish_job needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
+    end if;
+    with gone as (
+        delete from {schema}.job j
+         where j.id = p_id and j.lease = p_session and j.claims = p_claims
+           and exists (select from {schema}.session s where s.id = p_session and s.closed_at is null)
+        returning {job_as_history}, j.gated, j.started_at),
+    kept as (
+        insert into {schema}.history (finished_at, started_at, {history_columns})
+        select v_now, v_now - make_interval(secs => p_took), {x.history_columns} from gone x where p_keep > 0)
+    select x.gated, x.started_at into g from gone x;
+    if not found then
+        perform {schema}.refuse_commit();
+    end if;
+    if g.gated then
+        perform {schema}.run_ended(array[p_id], array[g.started_at], false);
+    end if;
+    if exists (select from {schema}.job_after l where l.parent = p_id) then
+        perform {schema}.parents_ended(array[p_id]);
+    end if;
+    if exists (select from {schema}.awaited a where a.until > v_now) then
+        perform {schema}.tell_awaited(array[p_id]);
+    end if;
+end
+$fn$;
+
+-- refuse_commit: raise the error QS004, because a run has lost its job.
+--
+-- The commit of a handler's transaction is sent together with the statement that ends the job or the step. Only an
+-- error keeps the server from carrying it out.
+create or replace function {schema}.refuse_commit() returns void
+language plpgsql as $fn$
+begin
+    raise exception 'the run has lost its job, so the transaction of its handler is rolled back' using errcode = 'QS004';
 end
 $fn$;
 

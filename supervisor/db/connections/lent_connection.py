@@ -1,0 +1,248 @@
+"""The connections that the pools lend to handlers. A transaction on one costs at most two round trips of the worker.
+
+    begin_loan      undo what the last handler has set, begin, and learn whether the server accepts writes
+    commit_after    a last statement of the worker, and the commit. If the statement fails, nothing is committed
+
+If another handler waits for the connection, the start of its loan may travel with the commit.
+
+Always true: a loan begins with the settings, the role, the adapters and the form of rows of a new connection. Behind a
+pooler the session is not that of the connection, so its settings stay. While the loan lasts, `commit()` and
+`rollback()` are refused, as in a transaction block of the driver.
+
+Elsewhere: the pools (handler_pools.py); the last statements (worker/transactions.py).
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import psycopg
+from psycopg import AsyncConnection, Connection, IsolationLevel, pq
+from psycopg.abc import PQGen
+from psycopg.errors import error_from_result
+from psycopg.generators import execute, fetch_many, send
+from psycopg.rows import tuple_row
+
+from supervisor.db.connections.link import KNOWN_LIMITS, reset_of, set_up, set_up_sync
+from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
+from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
+from supervisor.errors import DatabaseUnavailable
+
+_BEGIN: Final = "begin isolation level read committed; show transaction_read_only"
+_HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
+_FAILED: Final = pq.ExecStatus.FATAL_ERROR
+_IDLE: Final = pq.TransactionStatus.IDLE
+
+_log = logging.getLogger("psycopg")
+
+
+class _Loans:
+    """What the async and the sync connection have in common."""
+
+    pgconn: pq.abc.PGconn
+    info: Any
+    prepare_threshold: Any
+    _adapters: Any
+    _on_loan = False
+    _opening = _BEGIN.encode()
+    _threshold: int | None = None
+    is_wanted: Callable[[], bool] = bool
+    """Says whether another handler waits for this connection."""
+    begun_ahead = False
+    """Whether the transaction of the next loan is open. Then it must be lent at once, or closed."""
+
+    def _owns_session(self, limits: list[tuple[str]]) -> None:
+        """Let each loan reset the session. The server knows the settings *limits*."""
+        self._threshold = self.prepare_threshold
+        # A transaction of its own: a rollback of the handler must not bring the old settings back.
+        self._opening = f"begin; {reset_of(name for (name,) in limits)}; commit; {_BEGIN}".encode()
+
+    def _lend(self) -> None:
+        self._adapters = None  # the driver copies its global ones at the next use
+        self.prepare_threshold = self._threshold
+        self._on_loan, self.begun_ahead = True, False
+
+    def _beginning(self) -> PQGen[None]:
+        self.pgconn.send_query(self._opening)
+        results = yield from execute(self.pgconn)
+        self._raise_first(results)
+        if not _accepts_writes(results):
+            raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
+
+    def _committing(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
+        session = self.pgconn
+        if session.pipeline_status or getattr(self, "_num_transactions", 0):
+            raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
+        if last.parameters:
+            return self._with_parameters(last, parameters)
+        return self._in_one_text(last.text)
+
+    def _in_one_text(self, last: bytes) -> PQGen[None]:
+        # Behind a pooler, other clients must get the session between two transactions.
+        ahead = self._threshold is not None and self.is_wanted()
+        self.pgconn.send_query(b"%b; commit; %b" % (last, self._opening if ahead else b""))
+        results = yield from execute(self.pgconn)
+        self._raise_first(results[:2])
+        if ahead and _accepts_writes(results):
+            self.begun_ahead = True
+        elif ahead:
+            self.pgconn.finish()
+
+    def _with_parameters(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
+        session, encoding = self.pgconn, self.info.encoding
+        values = [None if (one := parameters[name]) is None else str(one).encode(encoding) for name in last.parameters]
+        if not _HAS_PIPELINE or session.transaction_status != pq.TransactionStatus.INTRANS:
+            session.send_query_params(last.text, values)
+            self._raise_first((yield from execute(session)))
+            if session.transaction_status != _IDLE:  # else the handler has sent COMMIT itself
+                session.send_query(b"commit")
+                self._raise_first((yield from execute(session)))
+            return
+        # It is not prepared: the driver removes all prepared statements after a rollback.
+        session.enter_pipeline_mode()
+        session.send_query_params(last.text, values)
+        session.send_query_params(b"commit", None)
+        session.pipeline_sync()
+        yield from send(session)
+        results: list[pq.abc.PGresult] = []
+        try:
+            for _ in ("statement", "commit", "sync"):
+                results += yield from fetch_many(session)
+            session.exit_pipeline_mode()
+        finally:
+            self._raise_first(results)  # it says why the server has closed the connection
+
+    def _raise_first(self, results: list[pq.abc.PGresult]) -> None:
+        for result in results:
+            if result.status == _FAILED:
+                closed = self.pgconn.status != pq.ConnStatus.OK
+                raise error_from_result(result, encoding="utf-8" if closed else self.info.encoding)
+
+    def _check_not_lent(self, what: str) -> None:
+        if self._on_loan:
+            raise psycopg.ProgrammingError(
+                f"Explicit {what}() forbidden in the transaction of a job: the end of its block commits, and an error "
+                "or psycopg.Rollback() rolls back"
+            )
+
+    def _needs_end(self) -> bool:
+        self._on_loan = False
+        return not self.is_reusable and self.pgconn.status == pq.ConnStatus.OK
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether it works, as far as is known, and is in no transaction of a handler."""
+        return self.begun_ahead or (self.pgconn.transaction_status == _IDLE and not self.pgconn.pipeline_status)
+
+
+class AsyncLentConnection(_Loans, AsyncServerConnection):
+    """What an `async def` handler gets."""
+
+    async def configure(self) -> None:
+        """Set up a new connection."""
+        await self.set_autocommit(True)
+        await set_up(self, "0")
+        if self.prepare_threshold is not None:
+            self._owns_session(await (await self.execute(KNOWN_LIMITS, prepare=False)).fetchall())
+        await self.set_autocommit(False)
+        await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
+
+    async def begin_loan(self, patience_s: float) -> None:
+        """Begin the transaction of a handler. If this is cancelled, or takes longer than *patience_s*, it hangs up.
+
+        Raises:
+            psycopg.Error, DatabaseUnavailable: The connection is of no use any more.
+        """
+        if not self.begun_ahead:
+            limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
+            try:
+                async with self.lock:
+                    await wait_or_close(self, self._beginning())
+            finally:
+                limit.cancel()
+        self.row_factory, self.cursor_factory = tuple_row, psycopg.AsyncCursor
+        self._lend()
+
+    async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
+        """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
+        async with self.lock:
+            await self.wait(self._committing(last, parameters))
+
+    async def end_loan(self, *, commit: bool) -> None:
+        """End the transaction, unless `commit_after` has. A failed rollback is only logged: it would hide its cause."""
+        if not self._needs_end():
+            return
+        if commit:
+            await self.commit()
+            return
+        try:
+            await self.rollback()
+        except psycopg.Error as error:
+            _log.warning("error ignored in rollback on %s: %s", self, error)
+
+    async def commit(self) -> None:
+        """Commit, unless a handler calls this."""
+        self._check_not_lent("commit")
+        await AsyncConnection.commit(self)
+
+    async def rollback(self) -> None:
+        """Roll back, unless a handler calls this."""
+        self._check_not_lent("rollback")
+        await AsyncConnection.rollback(self)
+
+
+class LentConnection(_Loans, ServerConnection):
+    """The sync form of `AsyncLentConnection`."""
+
+    def configure(self) -> None:
+        """Set up a new connection."""
+        self.autocommit = True
+        set_up_sync(self, "0")
+        if self.prepare_threshold is not None:
+            self._owns_session(self.execute(KNOWN_LIMITS, prepare=False).fetchall())
+        self.autocommit = False
+        self.isolation_level = IsolationLevel.READ_COMMITTED
+
+    def begin_loan(self) -> None:
+        """Begin the transaction of a handler. Another thread may hang up meanwhile."""
+        with self.lock:
+            self.wait(self._beginning())
+        self.row_factory, self.cursor_factory = tuple_row, psycopg.Cursor
+        self._lend()
+
+    def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
+        """Run *last*, and commit unless it fails."""
+        with self.lock:
+            self.wait(self._committing(last, parameters))
+
+    def end_loan(self, *, commit: bool) -> None:
+        """End the transaction, unless `commit_after` has."""
+        if not self._needs_end():
+            return
+        if commit:
+            self.commit()
+            return
+        try:
+            self.rollback()
+        except psycopg.Error as error:
+            _log.warning("error ignored in rollback on %s: %s", self, error)
+
+    def commit(self) -> None:
+        """Commit, unless a handler calls this."""
+        self._check_not_lent("commit")
+        Connection.commit(self)
+
+    def rollback(self) -> None:
+        """Roll back, unless a handler calls this."""
+        self._check_not_lent("rollback")
+        Connection.rollback(self)
+
+
+def _accepts_writes(of_opening: list[pq.abc.PGresult]) -> bool:
+    return of_opening[-1].status == pq.ExecStatus.TUPLES_OK and of_opening[-1].get_value(0, 0) == b"off"
+
+
+def is_rollback(error: BaseException) -> bool:
+    """Whether *error* is how a handler asks for a rollback of its whole transaction, after which it goes on."""
+    return isinstance(error, psycopg.Rollback) and error.transaction is None

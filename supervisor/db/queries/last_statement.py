@@ -1,0 +1,85 @@
+"""The statement of the worker that ends a handler's transaction: it ends jobs, or stores a step.
+
+Always true: if a run has lost its job, the caller learns it, and nothing is committed.
+
+Elsewhere: the transactions (worker/transactions.py); a commit in the same round trip (connections/lent_connection.py).
+"""
+
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg import AsyncConnection, Connection
+
+from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection
+from supervisor.db.connections.service_connection import Prepared, prepared
+from supervisor.db.fetch import rows, rows_sync
+from supervisor.db.queries.sessions import SESSION_CLOSED
+from supervisor.db.statements import render, statement
+
+_NOT_HELD: Final = (SESSION_CLOSED, "QS004")
+
+
+class LastStatement(NamedTuple):
+    """The statement *name* with its parameters.
+
+    Attributes:
+        expected: How many rows it returns if its runs hold their jobs. None: it fails if they do not, and all its
+            parameters are numbers.
+    """
+
+    name: str
+    parameters: dict[str, object]
+    expected: int | None
+
+
+def commits_too(conn: object) -> bool:
+    """Whether *conn* is in a transaction of a pool, which `send_last` also commits. Others commit by their block."""
+    return isinstance(conn, AsyncLentConnection | LentConnection)
+
+
+async def send_last(conn: AsyncConnection[Any], schema: str, last: LastStatement) -> bool:
+    """Send *last* in the open transaction of a handler. False if a run has lost its job: then roll back."""
+    try:
+        if not isinstance(conn, AsyncLentConnection):
+            return last.expected in (len(await rows(conn, schema, last.name, **last.parameters)), None)
+        await conn.commit_after(*_failing(last, schema))
+    except psycopg.Error as error:
+        if error.sqlstate in _NOT_HELD:
+            return False
+        raise
+    return True
+
+
+def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> bool:
+    """Do what `send_last` does, on a sync connection."""
+    try:
+        if not isinstance(conn, LentConnection):
+            return last.expected in (len(rows_sync(conn, schema, last.name, **last.parameters)), None)
+        conn.commit_after(*_failing(last, schema))
+    except psycopg.Error as error:
+        if error.sqlstate in _NOT_HELD:
+            return False
+        raise
+    return True
+
+
+def _failing(last: LastStatement, schema: str) -> tuple[Prepared, dict[str, object]]:
+    """*last* in a form that fails if a run has lost its job, and its parameters."""
+    if last.expected is None:
+        return Prepared(last.name, (_bare(statement(last.name, schema)) % last.parameters).encode(), ()), {}
+    return _counted(last.name, schema), {**last.parameters, "expected": last.expected}
+
+
+@cache
+def _counted(name: str, schema: str) -> Prepared:
+    plain = prepared(name, schema)
+    refuse = render("{schema}.refuse_commit()", schema)
+    text = f"select {refuse} from ({_bare(plain.text)}) s having count(*) <> ${len(plain.parameters) + 1}"
+    return Prepared(plain.name, text.encode(), (*plain.parameters, "expected"))
+
+
+@cache
+def _bare(text: bytes) -> str:
+    """A statement without its header, which the server would have to read each time."""
+    return "\n".join(line for line in text.decode().splitlines() if not line.startswith("--"))
