@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 
+from supervisor import NewJob, enqueue_many
 from tests.process.test_queues import kill
 from tests.support import warm
 from tests.support.database import Database
@@ -225,6 +226,12 @@ def test_what_waits_is_let_in_at_once_on_an_idle_system(db: Database, service: S
     took.sort()
     report(f"added with a key, ran: median {took[10] * 1000:.0f} ms, most {took[-1] * 1000:.0f} ms")
     assert took[10] < within(0.5, busy_s=3)
+
+
+def test_a_rate_key_waits_for_no_poll_where_no_notification_comes(db: Database, service: Start) -> None:
+    enqueue_many(db.connect(), [NewJob("t.effect", rate_key="r", rate_limit=20, rate_period=1)] * 10)
+    service(processes=1, wake=False, poll_every_s=60.0, poll_without_listen_s=60.0)
+    db.wait_for("select count(*)::int from supervisor.history", 10, 20)
 
 
 def test_a_child_runs_after_its_parents_and_a_delayed_job_at_its_time(db: Database, service: Start) -> None:

@@ -19,6 +19,7 @@ from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
+from tests.support.gates import bring_notes, look
 from tests.support.jobs import end_sleep
 from tests.support.servers import ROLE
 from tests.support.service import ROOT, Service
@@ -122,6 +123,23 @@ def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     assert stored.rows("select status, count(*)::int from supervisor.jobs where queue = 'q1' group by 1") == [
         ("queued", 7)
     ]
+
+
+def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(stored):
+    stored.execute("insert into supervisor.rate (key, started_at, until) values ('api', now(), now() + interval '1 h')")
+    migrate(stored.conninfo)
+    conn = stored.connect()
+    first = stored.value("select min(job_id) from supervisor.gated where rate_key = 'api'")
+    admitted = "select job_id from supervisor.gated where rate_key = 'api' and gate is null"
+    stored.execute("update supervisor.rate set started_at = clock_timestamp()")
+    look(conn)
+    assert stored.rows(admitted) == []
+
+    stored.execute("update supervisor.rate set started_at = started_at - interval '1 h'")
+    bring_notes(stored)
+    look(conn)
+
+    assert stored.rows(admitted) == [(first,)]
 
 
 @pytest.mark.parametrize("release", ["0.2.0"])

@@ -181,6 +181,12 @@ class Dispatch:
         for worker in self._workers.fleet.ready():
             self._let_claim(worker)
 
+    def jobs_admitted(self) -> None:
+        """Wake a worker for jobs that this supervisor has admitted, unless a notification will. If they waited for a
+        poll, their keys would lose that time."""
+        if self._throttle.paused or not self._common.health.listening:
+            self.waker.wake(Wake(), "poll")
+
     def learn_needs(self, needs: Mapping[str, int | None]) -> None:
         """Tell the workers which needs are away, if that has changed."""
         if needs != self._needs:

@@ -15,6 +15,8 @@ Notes are read from the beginning as long as that is cheap. It is not if an old 
 read from a little before the end of the last look, and from the beginning only for a bounded share of the time. So a
 note may stay unread for up to a minute if its transaction was open for seconds and its notification was lost.
 
+If no notification tells this supervisor of the jobs that a look has admitted, the look itself wakes a worker.
+
 Each look also says which providers are away. So the workers hold the jobs that need them.
 
 Elsewhere: which jobs may run (db/schema/functions/046_gate.sql); which expire (048_start_by.sql); which wait for a
@@ -61,6 +63,8 @@ class Gatekeeper:
         self._idle = idle
         self.on_needs: Callbacks[[Mapping[str, int | None]]] = Callbacks()
         """Called after each look with the needs that jobs lack, each with when it was closed; None if it is open."""
+        self.on_admitted: Callbacks[[]] = Callbacks()
+        """Called after a look that has admitted jobs."""
         self._now = asyncio.Event()
         self._since = 0.0
         self._next_full = 0.0
@@ -98,6 +102,8 @@ class Gatekeeper:
             raise
         self._took_s = time.monotonic() - began
         self.on_needs(passed.needs or {})
+        if passed.let_in:
+            self.on_admitted()
         for queue, kind in passed.expired or ():
             metrics().jobs.labels(bounded_label("queue", queue), bounded_label("kind", kind), "expired").inc()
         if passed.looked < 0 or passed.read_ms is None:

@@ -59,6 +59,7 @@ class Maintenance:
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.notifications.on_gates.add(self._gatekeeper.heard)
         self._gatekeeper.on_needs.add(dispatch.learn_needs)
+        self._gatekeeper.on_admitted.add(dispatch.jobs_admitted)
         dispatch.on_limited.add(self._soon.set)
         common.kinds.on_foreign.add(self._soon.set)
         workers.fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
