@@ -292,7 +292,7 @@ def _at(microseconds: int) -> str:
 def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tuple[object, ...]]:
     """The statement that adds one job like *like* with *payload*, and its arguments, which are texts and numbers."""
     text, options = like.memo.get(on_conflict) or like.memo.setdefault(on_conflict, _options_of(like, on_conflict))
-    return text, (like.kind, payload, *options)
+    return text, (like.kind, str(payload), *options)  # psycopg needs 10 us more for a subclass of str
 
 
 def _options_of(like: NewJob, on_conflict: str) -> tuple[str, list[object]]:

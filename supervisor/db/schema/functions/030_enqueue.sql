@@ -71,8 +71,7 @@ begin
     if v_usual and v_options = 0 then
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers)
-        returning j.id into id;
-        created := true;
+        returning j.id, true into id, created;
         return next;
         return;
     end if;
@@ -101,8 +100,7 @@ begin
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers, run_at, created_at, timeout)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers,
                 v_run_at, v_now, enqueue.timeout)
-        returning j.id into id;
-        created := true;
+        returning j.id, true into id, created;
         return next;
         return;
     end if;
@@ -112,6 +110,10 @@ begin
     select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
            enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.rest_names}
       into v_job;
+    if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key) and enqueue.on_conflict <> 'replace' then
+        return query select k.id, k.created from {schema}.add_keyed(null, v_job, false, null) k;  -- all that add_job would do
+        return;
+    end if;
     v_added := {schema}.add_job(null, v_job);
     id := v_added.id;
     created := v_added.created;

@@ -206,14 +206,16 @@ $fn$;
 create or replace function {schema}.add_gated_many(
     p_jobs {schema}.gated[], p_children bigint[], p_parents bigint[], p_failed text[]
 ) returns void
-language plpgsql set enable_seqscan = off as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_ids bigint[];
     v_at  timestamptz;
 begin
-    insert into {schema}.job_after (parent, child, failed)
-    select distinct on (l.parent, l.child) l.parent, l.child, coalesce(l.failed, 'hold')
-      from unnest(p_children, p_parents, p_failed) as l (child, parent, failed);
+    if cardinality(p_children) > 0 then
+        insert into {schema}.job_after (parent, child, failed)
+        select distinct on (l.parent, l.child) l.parent, l.child, coalesce(l.failed, 'hold')
+          from unnest(p_children, p_parents, p_failed) as l (child, parent, failed);
+    end if;
     with added as (
         insert into {schema}.gated (job_id, gate, due_at, ordering_key, ordering_hold, concurrency_key, concurrency_limit,
                                     rate_key, rate_limit, rate_period, rate_cost, fair_key)
@@ -236,10 +238,11 @@ $fn$;
 -- Params   p_gate: its row for the table gated, without the id.
 create or replace function {schema}.add_gated(p_id bigint, p_gate {schema}.gated, p_after bigint[], p_failed text) returns void
 language plpgsql as $fn$
+declare
+    v_size constant integer[] := array[coalesce(cardinality(p_after), 0)];
 begin
     p_gate.job_id := p_id;
-    perform {schema}.add_gated_many(
-        array[p_gate], array(select p_id from unnest(p_after)), coalesce(p_after, '{}'), array(select p_failed from unnest(p_after)));
+    perform {schema}.add_gated_many(array[p_gate], array_fill(p_id, v_size), coalesce(p_after, '{}'), array_fill(p_failed, v_size));
 end
 $fn$;
 
