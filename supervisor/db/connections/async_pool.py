@@ -152,8 +152,9 @@ class AsyncPool:
         self._closed = True
         self._look()
         if self._opening is not None:
-            self._opening.cancel()
+            # If it were cancelled while it connects, the driver might leave the socket open.
             await asyncio.wait([self._opening], timeout=1.0)
+            self._opening.cancel()
 
 
 def _call_in(loop: asyncio.AbstractEventLoop, function: Callable[..., None], *args: Any) -> None:
