@@ -22,7 +22,7 @@ from tests.support.sizes import FULL
 pytestmark = shares_db
 
 JOBS = 120
-TABLES = ("job", "dead_letter", "history", "failed_job", "gated", "need_job", "job_after", "rate", "step")
+TABLES = ("job", "dead_letter", "history", "failed_job", "gated", "need_job", "job_after", "step")
 OPTIONS: tuple[dict[str, Any], ...] = (
     {"max_attempts": 1},
     {"max_crashes": 0},
@@ -116,6 +116,7 @@ def without_chance(value: Any) -> Any:
 
 def tables(conn: Conn) -> dict[str, list[str]]:
     queries = {name: f"select to_jsonb(t) from supervisor.{name} t" for name in TABLES}
+    queries["rate"] = "select to_jsonb(t) - 'id' from supervisor.rate t"
     queries["notes"] = "select distinct jsonb_build_array(gate, key) from supervisor.gate_note"
     return {
         name: sorted(json.dumps(without_chance(row[0])) for row in conn.execute(query.encode()))
