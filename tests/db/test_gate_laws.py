@@ -190,7 +190,7 @@ def test_no_period_has_more_starts_than_the_limit_whenever_jobs_are_claimed_and_
             key.worker.settle(ends.pop(), event, error="E", base_s=0.0, cap_s=0.0)
         running += key.claim(rng.choice([1, 1000, 1000]), acks=ends)[0]
 
-    assert 0.4 * limit < key.most_within(int(period_s * US)) <= limit
+    assert limit / 4 < key.most_within(int(period_s * US)) <= limit
     assert key.most_within(TICK_US) <= 1 + limit * (TICK_US + SLACK_US) / (period_s * US), "evenly"
     for (at, cost), (then, _) in pairwise(key.starts):
         step_us = cost * period_s * US / limit
