@@ -13,13 +13,20 @@ Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/transacti
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
+from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
@@ -82,6 +89,12 @@ class Transactions:
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
 
 
+@asynccontextmanager
+async def _in_block(connections: Connections) -> AsyncIterator[Any]:
+    async with connections.connection() as conn, async_transaction(conn):
+        yield conn
+
+
 class HandlerTransaction:
     """A transaction on a pooled connection. After any error, all of it is rolled back."""
 
@@ -89,19 +102,14 @@ class HandlerTransaction:
         self._run = run
         self._transactions = transactions
         self._conn: Any = None
+        self._block: Any = None
         self._stack: Any = None
 
     async def __aenter__(self) -> Any:
-        self._stack = AsyncExitStack()
-        try:
-            self._conn = await self._stack.enter_async_context(self._transactions.pools.connection())
-            self._run.use_connection(self._conn)
-            self._stack.callback(self._run.use_connection, None)
-            if not commits_too(self._conn):
-                await self._stack.enter_async_context(async_transaction(self._conn))
-        except BaseException:
-            await self._stack.aclose()
-            raise
+        pools = self._transactions.pools
+        self._block = pools.connection() if isinstance(pools, HandlerPools) else _in_block(pools)
+        self._conn = await self._block.__aenter__()
+        self._run.use_connection(self._conn)
         return self._conn
 
     async def __aexit__(
@@ -110,17 +118,23 @@ class HandlerTransaction:
         accepted = False
         self._ending(error is None)
         try:
-            async with self._stack.pop_all() as stack:
-                if error is not None:
-                    return bool(await stack.__aexit__(kind, error, trace))
+            if error is not None:
+                return bool(await self._block.__aexit__(kind, error, trace))
+            try:
                 of, last = self._transactions, self._checked_last()
-                await note_spent(self._conn, of.schema, of.session(), self._costs())
+                if costs := self._costs():
+                    await note_spent(self._conn, of.schema, of.session(), costs)
                 accepted = commits_too(self._conn)  # unless an answer says otherwise
                 accepted = await send_last(self._conn, of.schema, last)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
+            except BaseException as refused:
+                await self._block.__aexit__(type(refused), refused, refused.__traceback__)
+                raise
+            await self._block.__aexit__(None, None, None)
             self._committed()
         finally:
+            self._run.use_connection(None)
             self._ended(accepted)
         return None
 

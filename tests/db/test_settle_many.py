@@ -8,9 +8,12 @@ from typing import Any
 import pytest
 
 from supervisor.db.arrays import numbers, quoted
+from supervisor.db.queries.last_statement import send_last_sync
+from supervisor.db.queries.run_ends import finishing
 from supervisor.db.schema.constants import GATES
 from supervisor.db.sending import array
 from supervisor.db.statements import statement
+from supervisor.model.claims import Ack
 from supervisor.model.transitions import RUN_ENDS
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -137,3 +140,22 @@ def test_many_ends_at_once_are_the_same_as_one_by_one(db: Database, seed: int) -
 
     assert sorted(answers) == sorted(one_by_one)
     assert effects == tables(worker.conn)
+
+
+@pytest.mark.parametrize("keep", [0, 1, 2])
+def test_a_job_that_its_transaction_ends_is_done_as_by_any_acknowledgement(db: Database, keep: int) -> None:
+    worker = Holder(db)
+    jobs = running(db, worker, random.Random(keep))
+    with worker.conn.transaction(force_rollback=True):
+        assert worker.ack(*jobs, keep=keep).acked == JOBS
+        effects = tables(worker.conn)
+    listener = db.connect()
+    listener.execute("listen caller")
+    listener.execute("select supervisor.await_results('caller', array[%s::bigint], 60)", [jobs[0].id])
+
+    for job in jobs:
+        last = finishing(worker.session, [(Ack(job.id, job.token, 0.001, job.tid), None, 0.0)], keep)
+        assert send_last_sync(worker.conn, db.schema, last)
+
+    assert tables(worker.conn) == effects
+    assert [one.payload for one in listener.notifies(timeout=30, stop_after=1)] == [str(jobs[0].id)]

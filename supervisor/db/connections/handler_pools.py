@@ -21,8 +21,8 @@ import logging
 import math
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Final
 
 import psycopg
@@ -61,6 +61,28 @@ class _SyncPool(ConnectionPool[LentConnection]):
         super().schedule_task(task, min(delay, AGAIN_S) if isinstance(task, threaded.AddConnection) else delay)
 
 
+class _Loan:
+    """The block of an async handler."""
+
+    __slots__ = ("_conn", "_pool", "_take")
+
+    def __init__(self, take: Callable[[], Awaitable[AsyncLentConnection]], pool: AsyncPool) -> None:
+        self._take = take
+        self._pool = pool
+
+    async def __aenter__(self) -> AsyncLentConnection:
+        self._conn = await self._take()
+        return self._conn
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        try:
+            if not isinstance(error, GeneratorExit):  # then nothing may be awaited
+                await self._conn.end_loan(commit=error is None)
+        finally:
+            self._pool.give_back(self._conn)
+        return error is not None and is_rollback(error)
+
+
 class HandlerPools:
     """The two pools from which handlers borrow connections. Make it on the worker's event loop.
 
@@ -79,22 +101,9 @@ class HandlerPools:
         self._sync: _SyncPool | None = None
         self._lock = threading.Lock()
 
-    @asynccontextmanager
-    async def connection(self) -> AsyncIterator[AsyncLentConnection]:
+    def connection(self) -> AbstractAsyncContextManager[AsyncLentConnection]:
         """Lend a connection to an async handler."""
-        conn = await self._take()
-        try:
-            yield conn
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            await conn.end_loan(commit=False)
-            if not is_rollback(error):
-                raise
-        else:
-            await conn.end_loan(commit=True)
-        finally:
-            self._async.give_back(conn)
+        return _Loan(self._take, self._async)
 
     async def _take(self) -> AsyncLentConnection:
         """Return the first connection that works. After an outage all older connections are broken."""

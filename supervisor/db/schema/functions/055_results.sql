@@ -87,25 +87,22 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'finish_job needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    with gone as (
-        delete from {schema}.job j
-         where j.id = p_id and j.lease = p_session and j.claims = p_claims
-           and exists (select from {schema}.session s where s.id = p_session and s.closed_at is null)
-        returning {job_as_history}, j.gated, j.started_at),
-    kept as (
-        insert into {schema}.history (finished_at, started_at, {history_columns})
-        select v_now, v_now - make_interval(secs => p_took), {x.history_columns} from gone x where p_keep > 0)
-    select x.gated, x.started_at into g from gone x;
+    delete from {schema}.job j
+     where j.id = p_id and j.lease = p_session and j.claims = p_claims
+       and exists (select from {schema}.session s where s.id = p_session and s.closed_at is null)
+    returning {job_as_history}, j.gated, j.started_at into g;
     if not found then
         perform {schema}.refuse_commit();
+    end if;
+    if p_keep > 0 then
+        insert into {schema}.history (finished_at, started_at, {history_columns})
+        values (v_now, v_now - make_interval(secs => p_took), {g.history_columns});
     end if;
     if g.gated then
         perform {schema}.run_ended(array[p_id], array[g.started_at], false);
     end if;
-    if exists (select from {schema}.job_after l where l.parent = p_id) then
+    if exists (select from {schema}.job_after l where l.parent = p_id) or exists (select from {schema}.awaited a where a.job_id = p_id) then
         perform {schema}.parents_ended(array[p_id]);
-    end if;
-    if exists (select from {schema}.awaited a where a.until > v_now) then
         perform {schema}.tell_awaited(array[p_id]);
     end if;
 end
