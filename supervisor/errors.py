@@ -20,7 +20,8 @@ payload, because errors end up in logs, in the database and on screens.
       IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
       NotExactlyOnce                    a write was refused, because it would not commit with the end of its job
       JobUnknown, ResultGone, JobFailed,
-      JobCancelled, CannotWait          there is no result to wait for
+      JobCancelled, CannotWait,
+      StreamGone                        there is no result to wait for, or no stream to read
       DatabaseUnavailable               the database does not answer
       SessionClosed                     the worker lost its session, because it was taken for dead
       SchemaMissing, SchemaTooNew       the schema does not fit this release
@@ -335,6 +336,18 @@ class JobUnknown(SupervisorError):
             f"there is no job {self.job_id}: its transaction was not committed, or it was deleted after "
             "SUPERVISOR_KEEP_HISTORY_DAYS (done), SUPERVISOR_KEEP_DEAD_DAYS or SUPERVISOR_KEEP_CANCELLED_DAYS"
         )
+
+
+class StreamGone(JobUnknown):
+    """The streams of a job are no longer kept."""
+
+    def __init__(self, job_id: int, hours: int) -> None:
+        super().__init__(job_id)
+        self.args = (job_id, hours)
+        self.hours = hours
+
+    def __str__(self) -> str:
+        return f"the streams of job {self.job_id} are gone: it was deleted, or has been done for {self.hours} hours"
 
 
 class ResultGone(JobUnknown):

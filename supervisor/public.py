@@ -14,6 +14,7 @@ from supervisor.client.messages import send
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import signal
+from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
 from supervisor.handler import Handler, Job, handler
@@ -24,12 +25,14 @@ from supervisor.model.hooks import middleware, on_error, on_worker_start, on_wor
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
 from supervisor.model.steps import Found
+from supervisor.model.streams import Chunk, PartKept, StreamEnd, TakenBack
 from supervisor.runtime.version import VERSION as __version__
 
 __all__ = [
     "Backoff",
     "Batch",
     "Cancel",
+    "Chunk",
     "Cron",
     "Enqueued",
     "EnqueuedBatch",
@@ -42,10 +45,13 @@ __all__ = [
     "JobList",
     "NewEvent",
     "NewJob",
+    "PartKept",
     "Published",
     "Results",
     "Retry",
     "Snooze",
+    "StreamEnd",
+    "TakenBack",
     "Unavailable",
     "__version__",
     "answer_step",
@@ -72,6 +78,8 @@ __all__ = [
     "result_of",
     "retry_jobs",
     "send",
+    "server_sent_events",
     "signal",
+    "stream_of",
     "supervisor_service",
 ]

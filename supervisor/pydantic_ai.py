@@ -21,8 +21,8 @@ Elsewhere: steps (worker/durable/, above all series.py); the page for users (doc
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field, fields
 from datetime import timedelta
@@ -30,6 +30,7 @@ from typing import Any, ClassVar, Final
 
 from pydantic import JsonValue, ValidationError
 from pydantic_ai import AgentRunResult, RunContext
+from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BaseDurabilityCapability,
@@ -44,18 +45,30 @@ from pydantic_ai.durable_exec import (
     durable_unit_scope,
 )
 from pydantic_ai.exceptions import FallbackExceptionGroup, UnexpectedModelBehavior, UsageLimitExceeded
-from pydantic_ai.messages import ModelMessage, TextPart, UserPromptPart
+from pydantic_ai.messages import (
+    AgentStreamEvent,
+    ModelMessage,
+    ModelResponseRejectedEvent,
+    PartDeltaEvent,
+    PartStartEvent,
+    TextPart,
+    TextPartDelta,
+    UserPromptPart,
+)
 from pydantic_ai.tools import AgentDepsT
 
 from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
 from supervisor.model.steps import ROUND_HEADER, Series, StepName, Waiting, current_step
+from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
 
 __all__ = ["JobDurability", "steps_of"]
 
 _IN_PLACE_S: Final = 30.0
 """A job stays in its worker for waits up to this length: a new run would read all its steps again."""
 _QUOTED_CHARS: Final = 300
+_CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8
+"""A character takes up to six bytes in JSON."""
 _FROM_ANSWERS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
 """What Pydantic AI raises when it gives up on the answers of a model."""
 _PRIVATE_SPEC: Final[dict[str, Any]] = {
@@ -72,12 +85,14 @@ class _AgentRun:
         id: The same in all runs of the job, even if the handler has given the agent's run an id of its own.
         answer: The step of the model's latest answer.
         called: Whether its latest step has called its function, and not only given what was stored.
+        streamed: By the number of the agent's round, the steps of the model's answers that readers still have.
     """
 
     series: Series
     id: str
     answer: StepName | None = None
     called: bool = False
+    streamed: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
 
     async def step(
         self, name: str, body: Callable[[], Awaitable[object]], *where: object, only_asks: bool = False
@@ -101,6 +116,7 @@ class _Running:
     """The job whose handler runs agents, and the runs that have their first step, by the ids that Pydantic AI has."""
 
     job: Job
+    stream: str | None
     runs: dict[str | None, _AgentRun] = field(default_factory=dict)
 
     def series(self, *, for_parent: bool) -> Series:
@@ -149,8 +165,11 @@ def _current() -> _Running:
 
 
 @contextmanager
-def steps_of(job: Job) -> Iterator[None]:
+def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
     """Make the calls of agents in this block steps of *job*. The agents need the capability JobDurability.
+
+    Args:
+        stream: The name of a stream of the job, which gets the text of the models' answers as it comes.
 
     Raises:
         RuntimeError: The handler is not `async def`.
@@ -159,7 +178,7 @@ def steps_of(job: Job) -> Iterator[None]:
         asyncio.get_running_loop()
     except RuntimeError:
         raise RuntimeError(f"steps_of needs an `async def` handler, and that of {job.kind} is a plain one") from None
-    token = _running.set(_Running(job))
+    token = _running.set(_Running(job, stream))
     try:
         yield
     finally:
@@ -209,6 +228,8 @@ class _Steps(JournalCallableOperationBackend[None]):
         step, value = await run.step(name, body, *where, only_asks=asks_model)
         if asks_model:
             run.answer = step
+            if ctx is not None:
+                run.streamed.setdefault(ctx.run_step, []).append((name, step.number))
         return value
 
 
@@ -235,6 +256,19 @@ class _Signals(ExternalEventWaiter):
             except SignalTimeout as error:
                 raise ExternalEventError(str(error)) from error
         return answer
+
+
+async def _written(events: AsyncIterable[AgentStreamEvent], out: StreamWriter) -> AsyncIterator[AgentStreamEvent]:
+    """Pass *events* on, and write their text to *out*."""
+    async for event in events:
+        text = ""
+        if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
+            text = event.part.content
+        elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
+            text = event.delta.content_delta
+        for start in range(0, len(text), _CHUNK_CHARS):
+            out.write(text[start : start + _CHUNK_CHARS])
+        yield event
 
 
 def _advice(job: Job, error: Exception, answer: StepName) -> str:
@@ -290,6 +324,40 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         finally:
             _agent_run.reset(outer)
             running.runs.pop(ctx.run_id, None)
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        """Whether the model is asked for a stream, also by `agent.run`."""
+        return super().has_wrap_run_event_stream or (self.in_durable_context and _current().stream is not None)
+
+    async def wrap_run_event_stream(
+        self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[AgentStreamEvent]
+    ) -> AsyncIterable[AgentStreamEvent]:
+        """Take back the text of an answer that is rejected, by a validator or for a fallback: another one follows."""
+        streams = self.in_durable_context and _current().stream is not None
+        events: Any = super().wrap_run_event_stream(ctx, stream=stream)
+        async with aclosing(events):
+            async for event in events:
+                if streams and isinstance(event, ModelResponseRejectedEvent):
+                    run = await _current().run_of(self.name, ctx)
+                    if answers := run.streamed.get(event.run_step):
+                        await run.series.take_back(*answers.pop(0))
+                yield event
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:
+        """What gets the events of a model while it answers, in its step. The public hook would add a step per event."""
+        own, running = super()._model_stream_event_handler(), _running.get()
+        if running is None or (name := running.stream) is None:
+            return own
+
+        async def write(ctx: RunContext[AgentDepsT], events: AsyncIterable[AgentStreamEvent]) -> None:
+            written = _written(events, running.job.stream(name))
+            if own is not None:
+                await own(ctx, written)
+            async for _ in written:
+                pass
+
+        return write
 
     async def durable_sleep(self, seconds: float) -> None:
         """Wait, for example between two polls for the model's answer. A long wait occupies no worker."""

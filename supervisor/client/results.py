@@ -23,12 +23,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
 
 from supervisor import adapters
 from supervisor.db.queries import results as results_sql
+from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
 from supervisor.model.job_options import Enqueued, install_waiter
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
     AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | Results"
     SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
+    _Work: TypeAlias = Callable[[results_sql.Hub], Coroutine[Any, Any, Any]]
 
 __all__ = ["Results", "result_of"]
 
@@ -81,11 +83,11 @@ def result_of(
             enqueued in that transaction, and then it cannot run before the commit.
         SchemaMissing: the database is not migrated.
     """
-    job_id = _id_of(job)
+    job_id = id_of(job)
     if isinstance(source, Results):
         return source.of(job_id, timeout=timeout)
     where = queue_schema(schema)
-    seconds = _seconds(timeout)
+    seconds = seconds_of(timeout)
     if isinstance(source, str):
         return _over_address(source, where, job_id, seconds)
     awaited = results_sql.is_pool(source)
@@ -124,7 +126,7 @@ async def _over_address(address: str, schema: str, job_id: int, timeout: float |
 
 
 class Results:
-    """One listening connection for all waits of a process.
+    """One listening connection for all waits of a process. Its readers of streams share a second one.
 
     With asyncio, use `async with Results(address) as results` and `await results.of(job)`. Any number of tasks of that
     event loop may wait. With threads, use `with Results(address) as results` and `results.wait(job)`. Any number of
@@ -144,29 +146,51 @@ class Results:
         self._schema = queue_schema(schema)
         self._connect_timeout_s = connect_timeout_s
         self._hub: results_sql.Hub | None = None
+        self._streams: StreamHub | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._guest: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
     async def of(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
         """Wait for a job as `result_of` does."""
-        job_id, seconds = _id_of(job), _seconds(timeout)
-        loop = asyncio.get_running_loop()
-        if self._hub is None or self._loop is None or loop not in (self._loop, self._guest):
-            raise CannotWait("Results is not open on this event loop: use it in an `async with` block")
-        waiting = self._hub.wait(job_id, seconds)
-        if loop is self._guest:
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waiting, self._loop))
-        return await waiting
+        job_id, seconds = id_of(job), seconds_of(timeout)
+        return await self._awaited(lambda hub: hub.wait(job_id, seconds))
 
     def wait(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
         """Wait for a job as `result_of` does, and block the calling thread."""
-        job_id, seconds = _id_of(job), _seconds(timeout)
+        job_id, seconds = id_of(job), seconds_of(timeout)
+        return self._blocking(lambda hub: hub.wait(job_id, seconds))
+
+    @property
+    def _is_awaited(self) -> bool:
+        """Whether it is for an event loop, and not for threads."""
+        return self._thread is None or self._guest is not None
+
+    def _fill(self, reader: StreamReader, seconds: float) -> Any:
+        """Fetch the next events of *reader*. Await the answer if it `_is_awaited`."""
+
+        async def fill(_: results_sql.Hub) -> None:
+            if self._streams is None:
+                self._streams = StreamHub(self._address, self._schema, connect_timeout_s=self._connect_timeout_s)
+                self._streams.start()
+            await self._streams.fill(reader, seconds)
+
+        return self._awaited(fill) if self._is_awaited else self._blocking(fill)
+
+    async def _awaited(self, work: _Work) -> Any:
+        loop = asyncio.get_running_loop()
+        if self._hub is None or self._loop is None or loop not in (self._loop, self._guest):
+            raise CannotWait("Results is not open on this event loop: use it in an `async with` block")
+        if loop is self._guest:
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(self._hub), self._loop))
+        return await work(self._hub)
+
+    def _blocking(self, work: _Work) -> Any:
         if self._hub is None or self._loop is None or self._thread is None:
             raise CannotWait("Results is not open for threads: use it in a `with` block")
         if threading.current_thread() is self._thread:
             raise CannotWait("the thread that listens cannot wait itself: call this from another thread")
-        future = asyncio.run_coroutine_threadsafe(self._hub.wait(job_id, seconds), self._loop)
+        future = asyncio.run_coroutine_threadsafe(work(self._hub), self._loop)
         try:
             return future.result()
         except BaseException:
@@ -199,8 +223,8 @@ class Results:
         self._hub.start()
 
     async def _end(self) -> None:
-        hub, self._hub = self._hub, None
-        if hub is not None:
+        hubs, self._hub, self._streams = (self._hub, self._streams), None, None
+        for hub in filter(None, hubs):
             await hub.close()
 
     def __enter__(self) -> Self:
@@ -241,14 +265,16 @@ class Results:
         self._thread = self._loop = None
 
 
-def _id_of(job: object) -> int:
+def id_of(job: object) -> int:
+    """The id of *job*. Raises CannotWait."""
     job_id = job.id if isinstance(job, Enqueued) else job
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
         raise CannotWait("the job must be the answer of an enqueue, or an id")
     return job_id
 
 
-def _seconds(timeout: object) -> float | None:
+def seconds_of(timeout: object) -> float | None:
+    """Return *timeout*. Raises CannotWait."""
     if timeout is None:
         return None
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0 <= timeout < float("inf"):

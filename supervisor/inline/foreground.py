@@ -14,6 +14,7 @@ and Ctrl-C (cli/try_job.py).
 
 from __future__ import annotations
 
+import json
 import time
 import traceback
 from bdb import BdbQuit
@@ -27,6 +28,7 @@ from supervisor.client.enqueueing import adding
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import messages as messages_sql
+from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.inline import stalls
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
@@ -34,6 +36,7 @@ from supervisor.inline.perform import Performance, Services
 from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.hooks import Hooks, hooks
 from supervisor.model.new_job import NewJob
+from supervisor.model.streams import Chunk
 from supervisor.runtime import log
 from supervisor.runtime.formatting import length
 
@@ -188,10 +191,23 @@ class Foreground(Runs):
         for topic, value in self._messages:
             yield messages_sql.send(self.schema, added.id, topic, value)
         tried = yield from self._follow(added.id)
+        yield from self._show_streams(added.id)
         yield from self.end()
         if tried.ran.status == "done" and (problem := (yield commits_sql.commit_problem())):
             return tried.failed(f"at its commit, {problem}")
         return tried
+
+    def _show_streams(self, job_id: int) -> Actions[None]:
+        """Tell what a reader of each stream would end with."""
+        for name in (yield streams_sql.names_of(self.schema, job_id)):
+            reader, values = streams_sql.StreamReader(self.schema, job_id, name, 0), []
+            while not reader.ended:
+                yield streams_sql.fill(self.adapter, reader, 0)
+                if not (events := reader.take()):
+                    break
+                values += [one.value for one in events if isinstance(one, Chunk)]
+            shown = "".join(one if isinstance(one, str) else json.dumps(one) + "\n" for one in values)
+            self._tell(f"stream {name}: {shown}")
 
     def _follow(self, job_id: int) -> Actions[Tried]:
         """Run the job again after each wait that can end here."""

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from supervisor.adapters import psycopg
 from supervisor.db.queries import steps as steps_sql
+from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.errors import LeaseLost
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
+    from supervisor.db.queries.streams import StreamChange
     from supervisor.model.new_job import NewJob
     from supervisor.worker.run import Run
 
@@ -67,6 +69,8 @@ def _unreported(run: Run, share: float, note: str | None) -> None:
 
 class InTest:
     """What the stores of tests share. They never drain, and have no lease to lose."""
+
+    streams_live = False
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self.loop = loop
@@ -108,6 +112,9 @@ class OneRun(InTest):
 
     async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
         """Do nothing."""
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Do nothing: there is no reader."""
 
     async def load(self, run: Run) -> list[StoredStep]:
         """There was no earlier run."""
@@ -200,6 +207,12 @@ class OnConnection(InTest):
     async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
         return await self._kept(children_store.ends(self.schema, run, name, number, ids))
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Store what *run* has written to streams. Raises LeaseLost."""
+        await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
+        if not await self._kept(streams_sql.write_streams(self.schema, self._session, *run.key, changes)):
+            raise LeaseLost(run.job.id)
 
     # ---- transactions
 

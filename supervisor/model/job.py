@@ -26,6 +26,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
 from supervisor.model.steps import FIND_AFTER_S, Series
+from supervisor.model.streams import MAIN, StreamWriter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Sequence
@@ -90,6 +91,7 @@ class Steps(Protocol):
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any: ...
     def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
     def key(self, name: str | None) -> str: ...
+    def stream(self, name: str) -> StreamWriter: ...
     def series(self, *, for_parent: bool) -> Series: ...
 
 
@@ -401,6 +403,16 @@ class Job:
         may be left out. Elsewhere it is for the next use of *name* in this branch.
         """
         return self._steps().key(name)
+
+    def stream(self, name: str = MAIN) -> StreamWriter:
+        """Return what writes chunks for clients that read along (`supervisor.stream_of`). Call it in a step's function.
+
+        The chunks stay if this try of the step is stored as done. If it fails or is lost, readers take them back.
+
+        Raises:
+            InvalidStep: The caller is not in the function of a `step`. The job is dead.
+        """
+        return self._steps().stream(name)
 
     def _steps(self) -> Steps:
         if self.services is None:

@@ -112,6 +112,10 @@ class Series(Protocol):
         """Do what `Job.wait_for` does."""
         ...
 
+    async def take_back(self, name: str, number: int) -> None:
+        """Take back what a stored step has written to streams. This may be repeated."""
+        ...
+
     @property
     def running(self) -> StepName:
         """The step whose function the caller runs in."""

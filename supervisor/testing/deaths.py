@@ -26,6 +26,7 @@ from supervisor.worker.durable.call import CANCELLED
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
+    from supervisor.db.queries.streams import StreamChange
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
@@ -160,6 +161,10 @@ class _Mortal(OnConnection):
         await super().start_afresh(run, payload, headers)
         self._process.afresh()
         self._process.at("after the job has started afresh")
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        self._process.lives()
+        await super().write_streams(run, changes)
 
     async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         self._process.lives()

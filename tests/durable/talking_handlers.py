@@ -1,8 +1,14 @@
-"""Handlers that receive messages, for tests with a service."""
+"""Handlers that receive messages and write streams, for tests with a service."""
 
 import asyncio
+import secrets
+import time
+
+from pydantic_ai import Agent
+from pydantic_ai.models.function import FunctionModel
 
 from supervisor import Job, handler
+from supervisor.pydantic_ai import JobDurability, steps_of
 
 _ROUND = 40
 _NOTE = "insert into received (job, sender, number) values (%s, %s, %s)"
@@ -37,3 +43,44 @@ def plain(job: Job, left: int) -> None:
             conn.execute(_NOTE, [job.id, *message])
     if left > _ROUND:
         job.restart(left=left - _ROUND)
+
+
+async def _babble(messages, info):
+    """A model that never gives the same answer twice."""
+    for _ in range(20):
+        await asyncio.sleep(0.005)
+        yield f"{secrets.token_hex(3)} "
+
+
+_babbler = Agent(FunctionModel(stream_function=_babble), name="babbler", capabilities=[JobDurability()])
+
+
+@handler("talk.model", max_crashes=100_000, result_for=3600)
+async def model(job: Job) -> str:
+    with steps_of(job, stream="main"):
+        return "".join([(await _babbler.run("Say something.")).output for _ in range(2)])
+
+
+@handler("talk.lines", max_crashes=100_000, result_for=3600)
+def lines(job: Job) -> str:
+    def write() -> str:
+        out, words = job.stream(), [f"{secrets.token_hex(3)} " for _ in range(20)]
+        for word in words:
+            time.sleep(0.005)
+            out.write(word)
+        return "".join(words)
+
+    return job.step("write", write) + job.step("write", write)
+
+
+@handler("talk.clock")
+async def clock(job: Job) -> None:
+    """Writes the time after each pause, in a step that never ends."""
+
+    async def write(pauses: list[float]) -> None:
+        for pause in pauses:
+            await asyncio.sleep(pause)
+            job.stream().write(time.time())
+        await asyncio.Event().wait()
+
+    await job.step("write", write, await job.receive("pauses"))

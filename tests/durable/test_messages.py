@@ -233,6 +233,16 @@ def test_a_retry_from_a_step_receives_its_messages_again(stage):
     assert stage.retry(from_step="t#2").result == ["a", "b", "c"]
 
 
+def test_a_job_that_replaces_another_gets_the_messages_that_wait(stage):
+    async def run(job: Job) -> list[str]:
+        return [await job.receive("t"), await job.receive("t")]
+
+    post(stage.start(run, unique_key="k"), "t a").go()
+    post(stage, "t b", "t c")
+    assert enqueue(stage.conn, stage._column("kind"), unique_key="k", on_conflict="replace").id == stage.id
+    assert stage.go().result == ["b", "c"]
+
+
 def test_a_conversation_survives_each_death(stage):
     @handler("messages.survives", result_for=DAY)
     async def run(job: Job, got: str = "") -> str:

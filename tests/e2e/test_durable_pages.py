@@ -139,6 +139,15 @@ def test_a_conversation(db: Database, terminals: Terminals) -> None:
     assert "draft 7 is revised: too long\n" in terminals.log.read_text()
 
 
+def test_a_poem_is_read_while_it_is_written(terminals: Terminals) -> None:
+    page, where = blocks("streams.md", terminals.place), {"cwd": terminals.place, "env": terminals.env}
+    tried = warm.run(words("supervisor try poem.write --handlers poem"), text=True, timeout=60, **where)
+    assert "stream main: Roses are red." in tried.stderr
+    terminals.start(words(page["service"]))
+    read = warm.run([sys.executable, "reader.py"], text=True, timeout=60, **where)
+    assert read.stdout.splitlines() == ["Roses ", "Roses are ", *["Roses are red."] * 3], read.stderr
+
+
 def test_a_reminder_beside_a_wait(db, tmp_path):
     blocks("durable.md", tmp_path)
     script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]

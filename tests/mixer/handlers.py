@@ -109,7 +109,11 @@ async def batch(items: Batch[Item]) -> list[Exception | None]:
 
 @_handler("mix.steps")
 async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
-    await job.step("first", asyncio.sleep, 0.01)
+    async def first() -> None:
+        job.stream().write(account)
+        await asyncio.sleep(0.01)
+
+    await job.step("first", first)
     if account % 3 == 0:
         await job.sleep("nap", 0.3)
         with suppress(MessageTimeout):

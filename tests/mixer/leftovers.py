@@ -12,9 +12,11 @@ WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "job_after": "chil
 FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
     "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
-    "message": "check_at",
+    "message": "check_at", "stream_part": "expires_at",
 }  # fmt: skip
 """These are pruned by the time in this column."""
+WITH_PARTS: Final = ("stream_event",)
+"""These are pruned with the rows of stream_part."""
 NOT_OF_JOBS: Final = (
     "history", "history_default", "jobs", "tally", "run_stats", "session", "look", "lane", "parent", "waiting", "queue",
     "place", "pace", "schedule", "schedule_version", "handler", "handler_version", "rebuild", "migration", "relay",
@@ -36,12 +38,15 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
     for table, column in WITH_DEAD_JOBS.items():
         found += _rows(db, table, f"{column} not in (select id from supervisor.dead_letter)")
     db.execute("update supervisor.history set payload = null")  # a message that was not received stays as long
+    db.execute(
+        "delete from supervisor.history where id in (select job_id from supervisor.stream_part)"
+    )  # as a day later
     for table, column in FOR_A_TIME.items():
         db.execute(f"update supervisor.{table} set {column} = {column} - interval '100 days'")
     for _ in range(2):  # a row may have to wait for another one, which the same call removes later
         while db.value("select supervisor.prune('1 day', '1 day', 100000)"):
             pass
-    return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME) for row in _rows(db, table)]
+    return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME, *WITH_PARTS) for row in _rows(db, table)]
 
 
 def _rows(db: Database, table: str, where: str = "true") -> list[str]:

@@ -39,4 +39,5 @@ def test_every_option_is_in_the_mix() -> None:
 
 def test_every_table_is_checked_for_leftovers_or_holds_nothing_of_jobs() -> None:
     named = [*leftovers.EMPTY, *leftovers.WITH_DEAD_JOBS, *leftovers.FOR_A_TIME, *leftovers.NOT_OF_JOBS]
+    named += leftovers.WITH_PARTS
     assert sorted(named) == sorted(TABLES)

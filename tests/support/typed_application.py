@@ -12,6 +12,7 @@ from supervisor import (
     Backoff,
     Batch,
     Cancel,
+    Chunk,
     Cron,
     Enqueued,
     EnqueuedBatch,
@@ -24,10 +25,13 @@ from supervisor import (
     JobList,
     NewEvent,
     NewJob,
+    PartKept,
     Published,
     Results,
     Retry,
     Snooze,
+    StreamEnd,
+    TakenBack,
     Unavailable,
     answer_step,
     cancel_jobs,
@@ -51,7 +55,9 @@ from supervisor import (
     reschedule_jobs,
     result_of,
     retry_jobs,
+    server_sent_events,
     signal,
+    stream_of,
     supervisor_service,
 )
 from supervisor import (
@@ -178,6 +184,10 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     async with supervisor_service(handlers="jobs") as service, Results(service.database_url) as results:
         print(await result_of(results, 7, timeout=10))
     print(result_of(sync, build.enqueue(sync, report_id=1)))
+    for event in stream_of(sync, 7, "log", after=3):
+        assert_type(event, Chunk | PartKept | TakenBack | StreamEnd)
+    async for event in stream_of(aio, 7, timeout=10):
+        print(event.offset, server_sent_events(aio, 7, last_event_id=str(event.offset)))
     assert_type(forecast(sync, 7), Forecast)
     assert_type((await forecast(aio, build.enqueue(sync, report_id=1))).unknown, str | None)
     async with inbox(aio, "billing", "4ee0ff3d-6c80-4b9f-9b0a-5f7f4d9f5a9f") as new:

@@ -18,6 +18,7 @@ import json
 import random
 import secrets
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
 REGISTERED_S: Final = 60.0
 _AGAIN_S: Final = (5.0, 7.5)
 _BUSY_S: Final = (0.01, 1.0)
-_PATIENCE_S: Final = 5.0
+PATIENCE_S: Final = 5.0
 _MOST: Final = 1000
 _PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
 
@@ -196,23 +197,22 @@ def is_pool(source: object) -> bool | None:
 # ---- on one connection for many
 
 
-class Hub:
-    """Waits for any number of jobs over one connection. If the connection is lost, it is opened again.
+class Listening(ABC):
+    """One connection that hears of jobs on the channel *waiter*. If it is lost, it is opened again.
 
     It must be made, used and closed on one event loop.
     """
 
-    def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
+    NOT_YET: Final = "not connected yet"
+
+    def __init__(self, conninfo: str, schema: str, waiter: str, connect_timeout_s: float) -> None:
         self._conninfo = service_conninfo(conninfo, "pg-supervisor results", connect_timeout_s)
         self._connect_timeout_s = connect_timeout_s
         self._schema = schema
-        self._waiter = new_waiter(schema)
-        self._waiting: dict[int, set[asyncio.Future[None]]] = {}
-        self._known: dict[asyncio.Future[None], AwaitedJob] = {}
+        self._waiter = waiter
         self._wanted: set[int] = set()  # jobs for the next query
-        self._over: set[int] = set()  # jobs for which no caller waits any more
         self._news = asyncio.Event()
-        self._trouble: str | None = "not connected yet"
+        self._trouble: str | None = self.NOT_YET
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -224,13 +224,82 @@ class Hub:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        for ended in list(self._known):
-            ended.cancel()
+        self._cancel()
+
+    def _check_open(self) -> None:
+        if self._task is None or self._task.done():
+            raise CannotWait("it is not open: use it in an `async with` block")
+
+    @abstractmethod
+    async def _serve(self, conn: AsyncConnection) -> None:
+        """Query and listen until *conn* is lost."""
+
+    @abstractmethod
+    def _fail(self, error: SupervisorError) -> None:
+        """Let the callers that wait raise *error*."""
+
+    @abstractmethod
+    def _cancel(self) -> None:
+        """Cancel the callers that wait."""
+
+    async def _run(self) -> None:
+        failures = 0
+        while True:
+            try:
+                async with await connect(
+                    self._conninfo, statement_timeout_s=PATIENCE_S, connect_timeout_s=self._connect_timeout_s
+                ) as conn:
+                    await answered(conn, conn.execute(_listen(self._waiter), prepare=False), PATIENCE_S)
+                    conn.add_notify_handler(self._notified)
+                    self._trouble, failures = None, 0
+                    await self._serve(conn)
+            except DatabaseUnavailable as error:
+                self._trouble = error.reason
+            except (psycopg.errors.UndefinedFunction, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable):
+                self._fail(SchemaMissing(self._schema))
+                self._trouble = "the schema is missing"
+            except (psycopg.Error, TimeoutError, OSError) as error:
+                self._trouble = first_line(error)
+            pause = _PAUSES_S[min(failures, len(_PAUSES_S) - 1)]
+            failures += 1
+            await asyncio.sleep(pause * random.uniform(0.5, 1.5))
+
+    async def _listen(self, conn: AsyncConnection, pause: float) -> None:
+        """Wait until a notification arrives or a job is added, but at most *pause* seconds."""
+        loop = asyncio.get_running_loop()
+        if not self._news.is_set() and pause > 0:
+            loop.add_reader(conn.fileno(), self._news.set)
+            try:
+                async with asyncio.timeout(pause):
+                    await self._news.wait()
+            except TimeoutError:
+                pass
+            finally:
+                loop.remove_reader(conn.fileno())
+        self._news.clear()
+        conn.pgconn.consume_input()
+        while (notice := conn.pgconn.notifies()) is not None:
+            self._heard(notice.extra.decode("ascii", "replace"))
+
+    def _notified(self, notice: Notify) -> None:
+        self._heard(notice.payload)
+
+    def _heard(self, payload: str) -> None:
+        self._wanted.update(int(word) for word in payload.split(",") if word.isdigit())
+
+
+class Hub(Listening):
+    """Waits for any number of jobs over one connection."""
+
+    def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
+        super().__init__(conninfo, schema, new_waiter(schema), connect_timeout_s)
+        self._waiting: dict[int, set[asyncio.Future[None]]] = {}
+        self._known: dict[asyncio.Future[None], AwaitedJob] = {}
+        self._over: set[int] = set()  # jobs for which no caller waits any more
 
     async def wait(self, job_id: int, timeout: float | None) -> Any:
         """Wait for the result of *job_id*. See `Results.of` in supervisor/client/results.py."""
-        if self._task is None or self._task.done():
-            raise CannotWait("it is not open: use it in an `async with` block")
+        self._check_open()
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         waited = self._known[ended] = AwaitedJob(job_id)
         self._waiting.setdefault(job_id, set()).add(ended)
@@ -257,28 +326,6 @@ class Hub:
         self._wanted.add(job_id)
         self._news.set()
 
-    async def _run(self) -> None:
-        failures = 0
-        while True:
-            try:
-                async with await connect(
-                    self._conninfo, statement_timeout_s=_PATIENCE_S, connect_timeout_s=self._connect_timeout_s
-                ) as conn:
-                    await answered(conn, conn.execute(_listen(self._waiter), prepare=False), _PATIENCE_S)
-                    conn.add_notify_handler(self._notified)
-                    self._trouble, failures = None, 0
-                    await self._serve(conn)
-            except DatabaseUnavailable as error:
-                self._trouble = error.reason
-            except (psycopg.errors.UndefinedFunction, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable):
-                self._fail(SchemaMissing(self._schema))
-                self._trouble = "the schema is missing"
-            except (psycopg.Error, TimeoutError, OSError) as error:
-                self._trouble = first_line(error)
-            pause = _PAUSES_S[min(failures, len(_PAUSES_S) - 1)]
-            failures += 1
-            await asyncio.sleep(pause * random.uniform(0.5, 1.5))
-
     async def _serve(self, conn: AsyncConnection) -> None:
         self._wanted = set(self._waiting)
         again_at = time.monotonic() + random.uniform(*_AGAIN_S)
@@ -290,7 +337,7 @@ class Hub:
                 ids = [job_id for job_id in ids if job_id in self._waiting]
                 if ids:
                     try:
-                        looks = await answered(conn, _ask(conn, self._schema, self._waiter, ids), _PATIENCE_S)
+                        looks = await answered(conn, _ask(conn, self._schema, self._waiter, ids), PATIENCE_S)
                     except BaseException:
                         self._wanted.update(ids)
                         raise
@@ -299,7 +346,7 @@ class Hub:
                 self._over.clear()
                 if over:
                     text, parameters = _forget(self._schema, self._waiter, over)
-                    await answered(conn, conn.execute(text, parameters, prepare=False), _PATIENCE_S)
+                    await answered(conn, conn.execute(text, parameters, prepare=False), PATIENCE_S)
             pause = again_at - time.monotonic()
             if busy:
                 pause, busy_s = min(pause, busy_s), min(_BUSY_S[1], busy_s * 2)
@@ -310,29 +357,6 @@ class Hub:
             if time.monotonic() >= again_at:
                 self._wanted |= set(self._waiting)
                 again_at = time.monotonic() + random.uniform(*_AGAIN_S)
-
-    async def _listen(self, conn: AsyncConnection, pause: float) -> None:
-        """Wait until a notification arrives or a job is added, but at most *pause* seconds."""
-        loop = asyncio.get_running_loop()
-        if not self._news.is_set() and pause > 0:
-            loop.add_reader(conn.fileno(), self._news.set)
-            try:
-                async with asyncio.timeout(pause):
-                    await self._news.wait()
-            except TimeoutError:
-                pass
-            finally:
-                loop.remove_reader(conn.fileno())
-        self._news.clear()
-        conn.pgconn.consume_input()
-        while (notice := conn.pgconn.notifies()) is not None:
-            self._heard(notice.extra.decode("ascii", "replace"))
-
-    def _notified(self, notice: Notify) -> None:
-        self._heard(notice.payload)
-
-    def _heard(self, payload: str) -> None:
-        self._wanted.update(int(word) for word in payload.split(",") if word.isdigit())
 
     def _learn(self, look: JobSeen) -> bool:
         """Pass what a query has found to the callers that wait for the job. Return whether the job has ended."""
@@ -348,3 +372,7 @@ class Hub:
             if not ended.done():
                 waited.error = error
                 ended.set_result(None)
+
+    def _cancel(self) -> None:
+        for ended in list(self._known):
+            ended.cancel()

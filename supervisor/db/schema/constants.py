@@ -9,6 +9,7 @@ from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.steps import MAX_MESSAGES, MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
+from supervisor.model.streams import KEPT_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
@@ -51,6 +52,7 @@ ENCRYPTED: Final = {
     "results": EncryptedColumn("result", "value", "jsonb"),
     "signals": EncryptedColumn("signal", "value", "json"),
     "messages": EncryptedColumn("message", "value", "json"),
+    "streams": EncryptedColumn("stream_event", "value", "json"),
     "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
     "logs": EncryptedColumn("run_log", "lines", "text"),
 }
@@ -79,6 +81,7 @@ PLACEHOLDERS: Final = {
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),
     "max_messages": str(MAX_MESSAGES),
+    "streams_kept": f"interval '{KEPT_HOURS} hours'",
     "max_depth": str(MAX_DEPTH),
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",

@@ -107,7 +107,8 @@ def careless(address: str) -> None:
 
 
 _OF_JOBS: Final = (
-    "failed_job", "gated", "job_after", "step", "signal", "message", "result", "run_log", "unique_hold",
+    "failed_job", "gated", "job_after", "step", "signal", "message", "stream_part", "stream_event", "result",
+    "run_log", "unique_hold",
 )  # fmt: skip
 _OF_APPLICATIONS: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",

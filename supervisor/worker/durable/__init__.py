@@ -19,6 +19,7 @@ Only then does anything new begin.
     conductor.py                   what happens next in a run; pending.py, waits.py, notes.py: what it keeps track of
     onward.py, stuck.py, unwinding.py   a run that has caught up, one that does not, and one that is halted
     unawaited.py, skipped_block.py, block_exits.py   mistakes in a handler that would otherwise go unnoticed
+    streams.py                     what steps write for clients that read along
     store.py                       the database
     children.py, children_store.py   gathered jobs
     forms.py, losses.py, stored_errors.py   values and errors as JSON

@@ -81,6 +81,8 @@ class Call:
     max_bytes = MAX_STEP_BYTES
     taken_up = False
     """Whether this run has begun to try it."""
+    this_try: object = None
+    """Stands for the try whose function runs now."""
 
     # A wait:
     until: datetime | None = None

@@ -34,6 +34,7 @@ from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
 from supervisor.worker.durable.rest import awaits_thread
+from supervisor.worker.durable.streams import trying
 from supervisor.worker.frameworks import atomic_blocks
 
 if TYPE_CHECKING:
@@ -55,6 +56,8 @@ class StepFunction:
     find: Callable[..., Any] | None
     attempts: int
     backoff: Backoff | BackoffFunction | None
+    outlives: bool = False
+    """Whether the step was cancelled, and its function goes on."""
 
     def procedure(self) -> Procedure:
         """Return the step's value, or raise its error."""
@@ -81,6 +84,8 @@ class StepFunction:
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             yield from self._change_key(key)
         began, finding = time.monotonic(), self.find is not None and call.in_doubt
+        call.this_try = object()
+        trying.set(call.this_try)
         try:
             value = (yield Invocation(self, "find", self.find, began)) if self.find is not None and finding else None
             if value is None:
@@ -96,6 +101,8 @@ class StepFunction:
             raise
         except BaseException as error:
             self.steps.calls.ended(call.name, self.function, began, error)
+            if not self.outlives:
+                self.try_ended(returned=False)
             yield conductor.give_up(call)
             raise
         else:
@@ -120,9 +127,16 @@ class StepFunction:
         self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
         call.key = key
 
+    def try_ended(self, *, returned: bool) -> None:
+        """The function has *returned* or raised, so it writes to no stream any more."""
+        self.call.this_try = None
+        if (streams := self.steps.conductor.notes.streams) is not None:
+            streams.try_ended(self.call, returned=returned)
+
     def returned(self, value: object, began: float) -> Any:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - began
+        self.try_ended(returned=True)
         try:
             if (text := self.form.as_it_is(value)) is None:
                 try:
@@ -149,6 +163,7 @@ class StepFunction:
         call, conductor = self.call, self.steps.conductor
         ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
         self.steps.calls.ended(call.name, self.function, began, error)
+        self.try_ended(returned=False)
         call.step = call.stored._replace(failures=call.stored.failures + counts)
         # The other side may still be working on a call that was not answered in time.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
@@ -215,8 +230,7 @@ class Invocation(NamedTuple):
             if not work.done() and not awaits_thread(work.get_coro()):
                 work.cancel()
                 return await work
-            self.of.steps.conductor.outliving.add(work)
-            work.add_done_callback(self._outlived)
+            self._outlives(work)
             raise
 
     async def _in_executor(self) -> Any:
@@ -224,8 +238,7 @@ class Invocation(NamedTuple):
         try:
             value = await asyncio.shield(work)
         except asyncio.CancelledError:
-            self.of.steps.conductor.outliving.add(work)
-            work.add_done_callback(self._outlived)
+            self._outlives(work)
             raise
         return await value if inspect.isawaitable(value) else value
 
@@ -237,14 +250,21 @@ class Invocation(NamedTuple):
         self.of.steps.run.check_whole()
         return value
 
+    def _outlives(self, work: asyncio.Future[Any]) -> None:
+        self.of.outlives = True
+        self.of.steps.conductor.outliving.add(work)
+        work.add_done_callback(self._outlived)
+
     def _outlived(self, work: asyncio.Future[Any]) -> None:
         """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
         conductor = self.of.steps.conductor
         conductor.outliving.discard(work)
         if work.cancelled() or work.exception() is not None or self.what != "step":
+            self.of.try_ended(returned=False)
             return
         if inspect.iscoroutine(value := work.result()):
             value.close()
+            self.of.try_ended(returned=False)
             return
         with suppress(InvalidStep):  # the step says so, and the run that needs the value stops at it
             self.of.returned(value, self.began)

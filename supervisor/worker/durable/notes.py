@@ -5,6 +5,7 @@ Elsewhere: when that is sent (conductor.py); sending it (store.py).
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from supervisor.db.queries.steps import StepNote
@@ -12,11 +13,15 @@ from supervisor.db.queries.steps import StepNote
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
     from supervisor.worker.durable.store import Store
+    from supervisor.worker.durable.streams import Streams
     from supervisor.worker.run import Run
 
 
 class Notes:
     """The calls whose `step` differs from what is stored. True if one of them cannot wait."""
+
+    streams: Streams | None = None
+    """What the run has written. That is stored before the steps, so the text of a stored step is complete."""
 
     def __init__(self, run: Run, store: Store) -> None:
         self._run = run
@@ -49,5 +54,24 @@ class Notes:
     async def flush(self) -> None:
         """Store them all in one transaction. Raises as `Store.store` does."""
         calls, self._calls, self._urgent = self._calls, {}, False
-        if calls and not self._run.finished:
+        if not calls or self._run.finished:
+            return
+        if self.streams is None:
             await self._store.store(self._run, [self.of(call) for call in calls])
+        else:
+            await self._store_behind(self.streams, calls)
+
+    async def _store_behind(self, streams: Streams, calls: dict[Call, None]) -> None:
+        """Store *calls* as they are now: one that ends meanwhile may have written more than is flushed."""
+        notes = [self.of(call) for call in calls]
+        cancelled = None
+        while True:
+            try:
+                await streams.flush()
+                break
+            except asyncio.CancelledError as error:  # as in `Store.store`: the steps have happened, and must be stored
+                cancelled = error
+        await self._store.store(self._run, notes)
+        streams.stored(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
+        if cancelled is not None:
+            raise cancelled

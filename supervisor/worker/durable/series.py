@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.errors import SupervisorError
 from supervisor.model.steps import MAX_SERIES_STEP_BYTES, StepName, inside_step
 from supervisor.worker.durable.call import Call
 
@@ -70,6 +71,15 @@ class WorkerSeries:
     async def wait_for(self, signal: str, within: timedelta | None) -> Any:
         """Go on when *signal* was sent, and give its value."""
         return await self._ask(self._steps.wait_for, signal, within)[1]
+
+    async def take_back(self, name: str, number: int) -> None:
+        """Take back what a stored step has written to streams."""
+        streams = self._steps.streams
+        streams.withdraw(name, number)
+        try:
+            await streams.flush()
+        except SupervisorError as error:  # in memory, the library would not get this error
+            self._steps.conductor.halt(error)
 
     @property
     def running(self) -> StepName:

@@ -42,6 +42,7 @@ from supervisor.worker.durable.function import Invocation, StepFunction
 from supervisor.worker.durable.items import digest_of_item
 from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs
 from supervisor.worker.durable.series import WorkerSeries, asking
+from supervisor.worker.durable.streams import StreamPart, Streams
 from supervisor.worker.durable.transaction import WorkerStepTransaction
 from supervisor.worker.durable.unawaited import Unawaited
 from supervisor.worker.step_calls import StepCalls
@@ -54,6 +55,8 @@ _KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
 _LOOK_S: Final = 0.002
 _BREATH: Final = 200
 """A run that only reads its steps lets other jobs use the event loop after so many."""
+
+_making: Final = threading.Lock()
 
 log = get_logger("worker")
 
@@ -169,6 +172,23 @@ class WorkerSteps:
         assert self.run.handler is not None
         self.restarts_with = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
         raise Afresh
+
+    def stream(self, name: str) -> StreamPart:
+        """What the present try of a step writes to the stream *name*."""
+        call = inside_step.get()
+        if not isinstance(call, Call) or call.kind != "step" or call.branch.tree is not self._tree:
+            remedy = "call job.stream() in the function of a job.step, so that it is known what a later run repeats"
+            self.refuse(f"stream {str(name)[:100]}", remedy)
+        self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
+        return self.streams.writer(call, name)
+
+    @property
+    def streams(self) -> Streams:
+        """The streams of the run. Any thread may be the first to ask."""
+        notes = self.conductor.notes
+        with _making:
+            streams = notes.streams = notes.streams or Streams(self.run, self.offers.steps, self.refuse)
+        return streams
 
     def series(self, *, for_parent: bool) -> WorkerSeries:
         """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""

@@ -25,7 +25,9 @@ from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import steps as steps_sql
+from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
+from supervisor.db.queries.streams import StreamChange
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -50,6 +52,9 @@ log = get_logger("worker")
 class Store(Children, Protocol):
     """Where the steps of runs are stored. The statements raise LeaseLost if the run has lost its job."""
 
+    streams_live: bool
+    """Whether chunks are stored as they come, on `loop`. Otherwise they are stored with the next step."""
+
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
         """The event loop that other work shares, and that no call may block."""
@@ -69,6 +74,10 @@ class Store(Children, Protocol):
 
     async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*."""
+        ...
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Store what *run* has written to streams."""
         ...
 
     def finish(self, work: Awaitable[T]) -> T:
@@ -113,6 +122,8 @@ class StepStore:
         ended: Called when a step has ended and this is stored: with its run, its kind, and done or failed.
         lease_until: Returns the monotonic time until which the worker certainly holds its leases.
     """
+
+    streams_live = True
 
     def __init__(
         self,
@@ -260,6 +271,11 @@ class StepStore:
         await self._ask(
             run, "restart", lambda session: steps_sql.start_afresh(self._schema, session, *run.key, payload, headers)
         )
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Store what *run* has written to streams. Raises as `store` does."""
+        name = changes[0].name or "any"
+        await self._ask(run, name, lambda session: streams_sql.write_streams(self._schema, session, *run.key, changes))
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* on the worker's event loop, while the calling thread waits."""

@@ -210,6 +210,7 @@ class _Trial:
             job.refused_before = refusal and refusal.error
         job.result, job.reason, job.error = json.loads(end.value or "null"), end.reason, end.error
         job.rows = self._rows("select label, x from program_effect where trial = %s", self._name)
+        job.chunks = world.chunks_of(self._rows, job_id)
 
     def _plan_a_death(self):
         self._plan.points.clear()

@@ -24,6 +24,7 @@ class Observed:
 
     Attributes:
         rows: The label and x of each committed write.
+        chunks: The labels in its stream.
         status: done, dead, or what else it was when nothing happened any more.
         killed: The runs whose process died or lost its lease.
         cuts: What was done to the job, in words.
@@ -40,6 +41,7 @@ class Observed:
     killed: set[int] = field(default_factory=set)
     cuts: list[str] = field(default_factory=list)
     refused_before: str | None = None
+    chunks: list[str] = field(default_factory=list)
 
     def of(self, *whats):
         """The events of these sorts by label, each list in the order of the runs."""
@@ -85,6 +87,7 @@ def judge(job: Observed) -> Verdict:
         *(f"{label} with {x} is an effect too many" for label, x in effects - allowed),
         *_repeats(job),
         *_keys(job),
+        *_stream(job, seen),
         *_order(job, oracle),
         *_changes(job, seen),
         *_after_the_race(job, oracle),
@@ -147,6 +150,15 @@ def _has_find(job, label):
 def _came_late(job, call, asked):
     """Whether the call of a run without a lease arrived after `find` was asked: only a key prevents that repetition."""
     return any(one.run > call.run and job.events.index(one) < job.events.index(call) for one in asked)
+
+
+def _stream(job, seen):
+    """The stream has one chunk of each call whose value the handler has got from it, and none of a call that failed."""
+    shown, called = Counter(job.chunks), job.of("call")
+    yield from (f"the stream has {label} {count} times" for label, count in shown.items() if count > (label in called))
+    for label in job.of("said"):
+        if isinstance(seen.get(label), int) and label not in shown and label not in job.of("find"):
+            yield f"the stream lacks {label}"
 
 
 def _keys(job):

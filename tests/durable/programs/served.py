@@ -62,7 +62,7 @@ class Batch:
 
     def send_signals(self, conn, *, early=False):
         """Send the late signals whose time has come, or all of them. Send the messages that jobs wait for."""
-        self._sender.answer(lambda statement, *values: conn.execute(statement, values).fetchall())
+        self._sender.answer(_rows_on(conn))
         for one in [one for one in self._unsent if early or one[0] <= time.monotonic()]:
             signal(conn, f"{one[1]} {one[2]}", one[2])
             self._unsent.remove(one)
@@ -110,9 +110,13 @@ class Batch:
             runs = [one for one in events if one.what == "run"]
             found[number] = Observed(
                 source, events, rows[trial], status, value, reason, error, killed(job, runs),
-                refused_before=self._retried.get(job),
+                refused_before=self._retried.get(job), chunks=world.chunks_of(_rows_on(conn), job),
             )  # fmt: skip
         return found
+
+
+def _rows_on(conn):
+    return lambda statement, *values: conn.execute(statement, values).fetchall()
 
 
 def serve(db, sources, rng, *, previous=False):

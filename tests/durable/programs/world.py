@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from supervisor import NewJob
+from supervisor import Job, NewJob
 from supervisor.errors import JobsFailed, SignalTimeout
 from tests.durable.programs.tree import ALWAYS
 
@@ -44,7 +44,8 @@ class Event(NamedTuple):
     """One line of a ledger.
 
     Attributes:
-        what: run (value: its pid), call (an effect), write (an effect if it is committed), failure, find, or saw.
+        what: run (value: its pid), call (an effect), write (an effect if it is committed), failure, find, said,
+            or saw.
         run: The token of the run.
     """
 
@@ -118,6 +119,14 @@ class Sender:
         return bool(asked)
 
 
+def chunks_of(rows, job):
+    """What a new reader of the stream of *job* gets. *rows* runs a statement and returns its rows."""
+    if not hasattr(Job, "stream"):
+        return []
+    read = "select what, value::json from supervisor.read_streams(null, array[%s::bigint], '{main}', '{0}', 9999)"
+    return [value for what, value in rows(read, job) if what == "chunk"]
+
+
 class World:
     """The `w` of one run of a program."""
 
@@ -137,10 +146,12 @@ class World:
     # ---- the provider. No await follows an effect, so a call that was cancelled had none.
 
     async def call(self, label, x, fails=0, key=None, now=None):
+        self._say(label)
         await self.dawdle()
         return self.effect(label, x, fails, key)
 
     def call_plain(self, label, x, fails=0, key=None, now=None):
+        self._say(label)
         self.dawdle_plain()
         return self.effect(label, x, fails, key)
 
@@ -151,6 +162,12 @@ class World:
     def call_plain_with_key(self, label, x, fails, name, now=None):
         self.dawdle_plain()
         return self.effect(label, x, fails, self._job.step_key(name))
+
+    def _say(self, label):
+        """Half of these calls begin by writing their label to a stream. The oracle and release 0.2.0 have none."""
+        if hasattr(self._job, "stream") and mix(str(label)) % 2:
+            self._job.stream().write(str(label))
+            self._note("said", str(label))
 
     def effect(self, label, x, fails, key):
         label = str(label)

@@ -157,6 +157,8 @@ begin
             end if;
             if v_ungate then
                 perform {schema}.cancel_gathered(v_other);
+                perform {schema}.forget_received(v_other);
+                perform {schema}.take_back_all(v_other);
                 delete from {schema}.step s where s.job_id = v_other;
                 perform {schema}.ungate(v_other);
             end if;

@@ -237,6 +237,7 @@ begin
     end if;
     perform {schema}.cancel_gathered(p_id);
     perform {schema}.forget_received(p_id);
+    perform {schema}.detach_streams(p_id, false);
     delete from {schema}.step s where s.job_id = p_id;
     update {schema}.job j set payload = p_payload::jsonb, headers = j.headers || p_headers::jsonb where j.id = p_id;
     return true;
@@ -260,6 +261,8 @@ begin
     end if;
     perform {schema}.drop_given_up(p_ids);
     perform {schema}.forget_received(x.job_id) from (select distinct m.job_id from {schema}.message m where m.job_id = any (p_ids)) x;
+    perform {schema}.detach_streams(x.job_id, true)
+       from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
     with gone as materialized (
         delete from {schema}.step s where s.job_id = any (p_ids) returning s.*)

@@ -101,7 +101,8 @@ begin
 end
 $fn$;
 
--- forget_steps: let a dead or cancelled job begin again at a step. The messages of forgotten steps wait again. Internal.
+-- forget_steps: let a dead or cancelled job begin again at a step. The messages of forgotten steps wait again, and
+-- their chunks are taken back. Internal.
 --
 -- Params   p_from: as in named_step; null: the first one.
 create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
@@ -112,6 +113,8 @@ begin
     if p_from is not null then
         v_place := ({schema}.named_step(p_id, p_from, false)).place;
     end if;
+    perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
+     where s.job_id = p_id and s.place >= v_place and s.kind = 'step';
     with gone as (delete from {schema}.step s where s.job_id = p_id and s.place >= v_place returning s.name, s.number, s.kind)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
@@ -158,6 +161,9 @@ begin
         return;
     end if;
     v_step := {schema}.named_step(p_id, p_step, true);
+    if p_again then
+        perform {schema}.take_back_step(p_id, v_step.name, v_step.number);
+    end if;
     if p_again and v_step.origin is null then
         delete from {schema}.step s where s.job_id = p_id and s.name = v_step.name and s.number = v_step.number;
     else

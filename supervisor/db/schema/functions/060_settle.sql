@@ -223,6 +223,7 @@ begin
         id := r.id;
         if r.gated then
             perform {schema}.run_started(r.id, r.started_at);
+            perform {schema}.close_parts(r.id) where exists (select from {schema}.stream_part p where p.job_id = r.id and p.state = 'open');
         end if;
         if r.over is not null then
             status := case when r.over in ('operator', 'expired') then 'cancelled' else 'dead' end;

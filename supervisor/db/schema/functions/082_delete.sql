@@ -70,8 +70,8 @@ begin
 end
 $fn$;
 
--- delete_job: erase jobs in any state but running, with their steps, messages, logs, results and errors. A command of
--- operators.
+-- delete_job: erase jobs in any state but running, with their steps, messages, streams, logs, results and errors. A command
+-- of operators.
 --
 -- A queued job is cancelled first, with all that follows from that. Only the id stays, in deleted_job.
 -- Returns  each id of which anything was found. deleted is false if the job runs, or was retried during the call. Then it
@@ -113,6 +113,7 @@ begin
                   union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
                   union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
                   union select m.job_id from {schema}.message m where m.job_id = any (p_ids)
+                  union select p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)
                   union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
                   union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
                  except select b.id from busy b)
@@ -128,6 +129,8 @@ begin
     perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
     delete from {schema}.result r where r.job_id = any (v_ids);
     delete from {schema}.message m where m.job_id = any (v_ids);
+    delete from {schema}.stream_event e where e.job_id = any (v_ids);
+    delete from {schema}.stream_part p where p.job_id = any (v_ids);
     delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
      where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids) and x.call_id is not null));
     delete from {schema}.run_log l where l.job_id = any (v_ids);

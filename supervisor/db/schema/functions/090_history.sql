@@ -84,6 +84,7 @@ begin
     select coalesce(array_agg(gone.id), '{}') into v_gone from gone;
     delete from {schema}.failed_job f where f.job_id = any (v_gone);
     delete from {schema}.message m where m.job_id = any (v_gone);
+    update {schema}.stream_part p set expires_at = now() where p.job_id = any (v_gone);
     return cardinality(v_gone) + {schema}.prune_gates(v_gone, p_limit);
 end
 $fn$;
@@ -150,7 +151,7 @@ begin
          order by x.expires_at limit 10 * p_limit for update skip locked));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
-    v_total := v_total + {schema}.prune_signals(p_limit) + {schema}.prune_messages(p_limit);
+    v_total := v_total + {schema}.prune_signals(p_limit) + {schema}.prune_messages(p_limit) + {schema}.prune_streams(p_limit);
     perform {schema}.prune_sites(p_limit);
     delete from {schema}.awaited a where a.until < clock_timestamp();
     delete from {schema}.waiting w where not exists (

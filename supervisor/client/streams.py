@@ -1,0 +1,184 @@
+"""Read what the steps of a job write, while it runs or afterwards.
+
+    async for event in stream_of(results, job):      # Chunk, PartKept, TakenBack; at last StreamEnd
+        ...
+    StreamingResponse(server_sent_events(results, job), media_type="text/event-stream")
+
+Always true: a reader that removes the parts that are taken back ends with the chunks of the stored steps, wherever it
+has begun and however often it has gone on from its offset. Between two events it holds no connection of a pool.
+
+Elsewhere: the events (model/streams.py); fetching them (db/queries/streams.py); the page for users (docs/streams.md).
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
+from contextlib import AsyncExitStack
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+
+from supervisor import adapters
+from supervisor.client.results import Results, id_of, seconds_of
+from supervisor.db.queries import streams as streams_sql
+from supervisor.db.queries.results import is_pool
+from supervisor.db.queries.streams import StreamReader
+from supervisor.db.statements import queue_schema
+from supervisor.errors import InvalidJob
+from supervisor.model.job_options import Enqueued, check_int
+from supervisor.model.payload import check_key
+from supervisor.model.steps import MAX_STEP_NAME_BYTES
+from supervisor.model.streams import MAIN, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
+
+if TYPE_CHECKING:
+    from supervisor.client.results import AsyncSource, SyncSource
+
+__all__ = ["server_sent_events", "stream_of"]
+
+T = TypeVar("T")
+
+_KEEP_ALIVE_S: Final = 15.0
+_NAMES: Final = {Chunk: "chunk", PartKept: "kept", TakenBack: "taken_back", StreamEnd: "end"}
+
+
+@overload
+def stream_of(
+    source: Results,
+    job: Enqueued | int,
+    name: str = MAIN,
+    *,
+    after: int = 0,
+    timeout: float | None = None,
+    schema: str | None = None,
+) -> Any: ...
+@overload
+def stream_of(
+    source: SyncSource,
+    job: Enqueued | int,
+    name: str = MAIN,
+    *,
+    after: int = 0,
+    timeout: float | None = None,
+    schema: str | None = None,
+) -> Generator[StreamEvent, None, None]: ...
+@overload
+def stream_of(
+    source: AsyncSource,
+    job: Enqueued | int,
+    name: str = MAIN,
+    *,
+    after: int = 0,
+    timeout: float | None = None,
+    schema: str | None = None,
+) -> AsyncGenerator[StreamEvent, None]: ...
+def stream_of(
+    source: SyncSource | AsyncSource,
+    job: Enqueued | int,
+    name: str = MAIN,
+    *,
+    after: int = 0,
+    timeout: float | None = None,
+    schema: str | None = None,
+) -> Any:
+    """Yield the events of the stream *name* of *job* as they come, up to the end of the job.
+
+    Args:
+        source: As for `result_of`. With an async connection or pool, an address, or a `Results` in `async with`, use
+            `async for`. Events that are there already can be read on any connection that `enqueue` takes.
+        job: The answer of `enqueue`, or the job's id.
+        after: The offset of the last event that the caller has got; 0 reads from the start.
+        timeout: Seconds to wait for each next event; None waits for ever.
+        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+
+    Raises:
+        JobUnknown: There is no such job.
+        StreamGone: The job was deleted, or has been done for more than 24 hours.
+        TimeoutError: No event came in time.
+        CannotWait: The next event is not there yet, and *source* cannot be used to wait.
+        InvalidJob: A value is bad; the error names the field.
+    """
+    seconds, reader = seconds_of(timeout), _reader(source, job, name, after, schema)
+
+    def events(found: list[StreamEvent]) -> list[StreamEvent]:
+        if not found:
+            raise TimeoutError(f"stream {name!r} of job {reader.job_id} had no event for {seconds:g} s")
+        return found
+
+    return _read(source, reader, math.inf if seconds is None else seconds, events)
+
+
+def server_sent_events(
+    source: SyncSource | AsyncSource,
+    job: Enqueued | int,
+    name: str = MAIN,
+    *,
+    last_event_id: str | None = None,
+    schema: str | None = None,
+) -> Any:
+    """Yield the body of a `text/event-stream` response, in texts: the events chunk, kept, taken_back and end.
+
+    The data of an event is a JSON object with its fields. A comment every 15 s keeps proxies from closing a quiet
+    response. Otherwise this is like `stream_of`.
+
+    Args:
+        last_event_id: The request's header Last-Event-ID, which a browser sends when it connects again.
+    """
+    text = last_event_id or "0"
+    if not (text.isascii() and text.isdigit() and len(text) < 19):
+        raise InvalidJob("last_event_id", "must be the id of an event of this stream")
+    return _read(source, _reader(source, job, name, int(text), schema), _KEEP_ALIVE_S, _as_text)
+
+
+def _as_text(events: list[StreamEvent]) -> list[str]:
+    lines = (f"id: {one.offset}\nevent: {_NAMES[type(one)]}\ndata: {json.dumps(asdict(one))}\n\n" for one in events)
+    return ["".join(lines) or ":\n\n"]
+
+
+def _reader(source: object, job: Enqueued | int, name: str, after: int, schema: str | None) -> StreamReader:
+    check_key("name", name, MAX_STEP_NAME_BYTES)
+    check_int("after", after, 0, 2**63 - 1)
+    return StreamReader(queue_schema(schema), id_of(job), name, after)
+
+
+def _read(source: Any, reader: StreamReader, seconds: float, shape: Callable[[list[StreamEvent]], Iterable[T]]) -> Any:
+    """A generator, or an async one, of what *shape* makes of each page. That is empty if none came in *seconds*."""
+
+    def plain() -> Generator[T, None, None]:
+        while not reader.ended:
+            fill(source, reader, seconds)
+            yield from shape(reader.take())
+
+    async def awaited() -> AsyncGenerator[T, None]:
+        async with AsyncExitStack() as stack:
+            of = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_address else source
+            while not reader.ended:
+                await fill(of, reader, seconds)
+                for one in shape(reader.take()):
+                    yield one
+
+    fill: Callable[[Any, StreamReader, float], Any]
+    is_address = isinstance(source, str)
+    if is_address or isinstance(source, Results):
+        fill, is_async = Results._fill, is_address or source._is_awaited
+    elif (pooled := is_pool(source)) is not None:
+        fill, is_async = _fill_over_pool_async if pooled else _fill_over_pool, pooled
+    else:
+        fill, is_async = _fill, adapters.of(source).is_async
+    return awaited() if is_async else plain()
+
+
+def _fill(conn: object, reader: StreamReader, seconds: float) -> Any:
+    own = adapters.of(conn)
+    adapter = own.listener or own
+    return adapter.run(streams_sql.fill(adapter, reader, seconds))
+
+
+def _fill_over_pool(pool: Any, reader: StreamReader, seconds: float) -> None:
+    with pool.connection() as conn:
+        _fill(conn, reader, seconds)
+
+
+async def _fill_over_pool_async(pool: Any, reader: StreamReader, seconds: float) -> None:
+    async with pool.connection() as conn:
+        await _fill(conn, reader, seconds)

@@ -1,0 +1,250 @@
+"""Writes the streams of jobs, and reads them: on the caller's connection, or on one connection for a whole process.
+
+    fill        LISTEN --> query (registers the reader) --> nothing new: wait for a notification --> query again
+    StreamHub   the same for many readers at once
+
+Always true: a reader's place is its offset, so it may lose notifications and connections. It also asks without a
+notification, soon after an event and once a second at last. Afterwards the caller's connection is as before.
+
+Elsewhere: the SQL functions (schema/functions/057_steps_streams.sql); the public functions (client/streams.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import secrets
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from psycopg import AsyncConnection
+
+from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
+from supervisor.db.arrays import numbers
+from supervisor.db.connections.link import answered
+from supervisor.db.fetch import rows
+from supervisor.db.queries.results import PATIENCE_S, Listening
+from supervisor.db.sending import array, ask
+from supervisor.db.statements import channel
+from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone, SupervisorError
+from supervisor.model.streams import KEPT_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
+from supervisor.runtime.encryption import open_, seal
+
+if TYPE_CHECKING:
+    from supervisor.adapters import Adapter
+    from supervisor.adapters.operation import Operation, Rows
+
+_MOST_EVENTS: Final = 500
+_MOST_READERS: Final = 50
+_PAUSE_S: Final = (0.02, 1.0)
+
+
+class StreamChange(NamedTuple):
+    """What a run has to store about its streams. It has one chunk at most; `write_streams` describes it."""
+
+    what: str
+    nth: int | None
+    stream: str | None = None
+    name: str | None = None
+    number: int | None = None
+    before: int = 0
+    value: str | None = None
+
+
+def write_streams(
+    schema: str, session: int, job_id: int, token: int, changes: Sequence[StreamChange]
+) -> Operation[bool | None]:
+    """Store *changes* of a run. None if it has lost its job."""
+    groups = [list(group) for _, group in groupby(changes, lambda one: one[:5])]
+    whats, nths, streams, names, uses, befores, _ = zip(*(group[0] for group in groups), strict=True)
+    [(holds,)] = yield from ask(
+        schema,
+        "write_streams",
+        session=session,
+        id=job_id,
+        claims=token,
+        whats=array(whats),
+        nths=numbers(nths),
+        streams=array(streams),
+        names=array(names),
+        numbers=numbers(uses),
+        befores=numbers(befores),
+        counts=numbers(map(len, groups)),
+        vals=array(seal(one.value) for one in changes if one.value is not None),
+    )
+    return True if holds else None
+
+
+def names_of(schema: str, job_id: int) -> Operation[list[str]]:
+    """The streams that a job has written to."""
+    return [name for (name,) in (yield from ask(schema, "stream_names", id=job_id))]
+
+
+def _new_waiter(schema: str) -> str:
+    """The name of a channel on which only one reader, or one hub, listens. `tell_readers` knows it by the s."""
+    return f"{channel(schema)}:s{secrets.token_hex(6)[1:]}"
+
+
+class StreamReader:
+    """How far one client has read a stream.
+
+    Attributes:
+        after: The offset of the latest event that was fetched.
+        ended: Whether that was the end.
+    """
+
+    def __init__(self, schema: str, job_id: int, stream: str, after: int) -> None:
+        self.schema = schema
+        self.job_id = job_id
+        self.stream = stream
+        self.after = after
+        self.ended = False
+        self.waiter = _new_waiter(schema)
+        self._events: list[StreamEvent] = []
+        self._lived = False
+        self._news_at = time.monotonic()
+
+    def take(self) -> list[StreamEvent]:
+        """The events that were fetched since the last call."""
+        events, self._events = self._events, []
+        return events
+
+    @property
+    def pause_s(self) -> float:
+        """How long to wait for a notification before the next query."""
+        least, most = _PAUSE_S
+        return min(most, max(least, (time.monotonic() - self._news_at) / 2))
+
+    def learn(self, found: Rows) -> bool:
+        """Note its rows of read_streams. Return whether there is anything to take.
+
+        Raises:
+            JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the stream has never had the reader's offset.
+        """
+        _, status, last, *_ = found[0]
+        if status == "gone" or (status is None and self._lived and self.after):
+            raise StreamGone(self.job_id, KEPT_HOURS)
+        if status is None and not self._lived:
+            raise JobUnknown(self.job_id)
+        if self.after > last:
+            raise InvalidJob(
+                "after", f"is {self.after}, but stream {self.stream!r} of job {self.job_id} ends at {last}"
+            )
+        self._lived, before = True, self.after
+        for *_, offset, part, what, value in found:
+            if what == "chunk":
+                self._events.append(Chunk(offset, part, json.loads(open_(value))))
+            elif what == "kept":
+                self._events.append(PartKept(offset, part))
+            elif what == "taken_back" and part <= before:  # else its chunks were gone before this reader came to them
+                self._events.append(TakenBack(offset, part))
+            self.after = offset or self.after
+        if status != "living" and self.after == last:
+            self.ended = True
+            self._events.append(StreamEnd(last, status or "done"))  # None: it has lived, and no history is kept
+        if self.after != before:
+            self._news_at = time.monotonic()
+        return bool(self._events)
+
+
+def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str, Any]:
+    return {
+        "waiter": waiter,
+        "ids": numbers(one.job_id for one in readers),
+        "streams": array(one.stream for one in readers),
+        "afters": numbers(one.after for one in readers),
+        "most": _MOST_EVENTS,
+    }
+
+
+def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
+    """Fetch until there is anything to take, or nothing is left for now. Return which."""
+    while True:
+        before = reader.after
+        has_events = reader.learn((yield from ask(reader.schema, "read_streams", **_parameters(waiter, [reader]))))
+        if has_events or reader.after == before:
+            return has_events
+
+
+def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
+    """Fetch the next events of *reader*, and wait up to *seconds* for them. Raises as `learn` does, and CannotWait."""
+    deaf = "this connection cannot listen" if adapter.listener is None else adapter.deaf
+    if deaf is not None or not seconds:
+        if not (yield from _read(reader, None)) and seconds:
+            raise CannotWait(f"job {reader.job_id} has not ended, and {deaf}. Give a Results, a pool or an address")
+        return
+    until = time.monotonic() + seconds
+    try:
+        yield Listen(reader.waiter)
+        while not (yield from _read(reader, reader.waiter)) and (left := until - time.monotonic()) > 0:
+            yield AwaitNotification(min(left, reader.pause_s))
+    except GeneratorExit:
+        raise  # the generator is being closed, so no instruction can be sent
+    except BaseException:
+        with suppress(Exception):  # if the connection is lost, it no longer listens anyway
+            yield Unlisten(reader.waiter)
+        raise
+    yield Unlisten(reader.waiter)
+
+
+class StreamHub(Listening):
+    """Reads for any number of readers over one connection."""
+
+    def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
+        super().__init__(conninfo, schema, _new_waiter(schema), connect_timeout_s)
+        self._readers: dict[asyncio.Future[None], StreamReader] = {}
+        self._due: dict[asyncio.Future[None], float] = {}
+
+    async def fill(self, reader: StreamReader, seconds: float) -> None:
+        """Do what the function `fill` does. Even without *seconds*, this waits for one answer of the database."""
+        self._check_open()
+        filled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._readers[filled], self._due[filled] = reader, 0.0
+        self._news.set()
+        try:
+            await asyncio.wait([filled], timeout=None if seconds == math.inf else seconds)
+            while not filled.done() and not self._due[filled] and self._trouble in (None, self.NOT_YET):
+                await asyncio.wait([filled], timeout=_PAUSE_S[0])
+        finally:
+            del self._readers[filled], self._due[filled]
+        if filled.done():
+            filled.result()
+
+    async def _serve(self, conn: AsyncConnection) -> None:
+        while True:
+            now, wanted, self._wanted = time.monotonic(), self._wanted, set()
+            due = [one for one, reader in self._readers.items() if self._due[one] <= now or reader.job_id in wanted]
+            for start in range(0, len(due), _MOST_READERS):
+                await self._read(conn, due[start : start + _MOST_READERS])
+            next_at = min((at for one, at in self._due.items() if not one.done()), default=now + PATIENCE_S)
+            await self._listen(conn, 0.0 if self._wanted else next_at - time.monotonic())
+
+    async def _read(self, conn: AsyncConnection, due: list[asyncio.Future[None]]) -> None:
+        if not (due := [one for one in due if one in self._readers and not one.done()]):
+            return
+        parameters = _parameters(self._waiter, [self._readers[one] for one in due])
+        found = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), PATIENCE_S)
+        for nth, of_one in groupby(found, lambda row: row[0]):
+            filled = due[nth - 1]
+            if (reader := self._readers.get(filled)) is None:
+                continue  # it has stopped waiting, and may read on in another thread
+            before = reader.after
+            try:
+                if reader.learn(list(of_one)):
+                    filled.set_result(None)
+            except SupervisorError as error:
+                filled.set_exception(error)
+            self._due[filled] = time.monotonic() + reader.pause_s if reader.after == before else 0.0
+
+    def _fail(self, error: SupervisorError) -> None:
+        for filled in self._readers:
+            if not filled.done():
+                filled.set_exception(error)
+
+    def _cancel(self) -> None:
+        for filled in self._readers:
+            filled.cancel()

@@ -1,0 +1,230 @@
+-- Streams: what the steps of a job write for clients that read along.
+--
+--   a try of a step writes --> an open part --the step is stored as done--> kept --the step is forgotten--.
+--                                   '--the try fails, or its run ends--> taken back <---------------------'
+--
+-- What must hold   Every writer has locked the row of the job. So events commit in the order of their offsets, and a
+--                  reader that has seen one has missed none before it.
+--                  A worker stores the chunks of a try before its step, and takes back a try before the next one ends.
+--                  No part is open after its run (close_parts). So an open part whose step is done is of the try that
+--                  has succeeded.
+--                  The chunks of a part are deleted when it is taken back. The event that says so has a later offset.
+-- Rights           those of the caller, unless a function says otherwise.
+
+-- last_offset: the offset of the latest event of a stream; 0 if it has none. Internal.
+create or replace function {schema}.last_offset(p_id bigint, p_stream text) returns bigint
+language sql stable {pinned_scans} as $fn$
+    select coalesce((select e.seq from {schema}.stream_event e where e.job_id = p_id and e.stream = p_stream collate "C"
+                      order by e.seq desc limit 1), 0)
+$fn$;
+
+-- tell_readers: notify the clients that wait for events of a job. Internal.
+--
+-- They register in awaited, so that they also hear of the job's end. Their channels tell them from those that wait for a
+-- result (db/queries/streams.py).
+create or replace function {schema}.tell_readers(p_id bigint) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    perform pg_notify(a.waiter, p_id::text) from {schema}.awaited a
+     where a.job_id = p_id and a.until > clock_timestamp() and strpos(a.waiter, ':s') > 0;
+end
+$fn$;
+
+-- end_part: keep a part, or take it back. Internal.
+--
+-- Params   p_state: kept or taken_back.
+create or replace function {schema}.end_part(p_part {schema}.stream_part, p_state text) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    update {schema}.stream_part p set state = p_state
+     where p.job_id = p_part.job_id and p.claims = p_part.claims and p.nth = p_part.nth;
+    insert into {schema}.stream_event (job_id, stream, seq, part, what)
+    values (p_part.job_id, p_part.stream, {schema}.last_offset(p_part.job_id, p_part.stream) + 1, p_part.part, p_state);
+    if p_state = 'taken_back' then
+        delete from {schema}.stream_event e
+         where e.job_id = p_part.job_id and e.stream = p_part.stream and e.seq >= p_part.part and e.part = p_part.part
+           and e.what <> 'taken_back';
+    end if;
+    perform {schema}.tell_readers(p_part.job_id);
+end
+$fn$;
+
+-- close_parts: a run of a job has ended, so keep its open parts whose steps are done, and take back the others. Internal.
+--
+-- Index    stream_part_open.
+create or replace function {schema}.close_parts(p_id bigint) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_part {schema}.stream_part;
+begin
+    for v_part in select p.* from {schema}.stream_part p where p.job_id = p_id and p.state = 'open' order by p.claims, p.nth loop
+        perform {schema}.end_part(v_part, case when exists (
+            select from {schema}.step s
+             where s.job_id = p_id and s.name = v_part.step_name and s.number = v_part.step_number and s.state = 'done')
+            then 'kept' else 'taken_back' end);
+    end loop;
+end
+$fn$;
+
+-- take_back_step: take back what has been kept of a step. Internal.
+--
+-- Index    stream_part_step.
+create or replace function {schema}.take_back_step(p_id bigint, p_name text, p_number integer) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    perform {schema}.end_part(p, 'taken_back') from {schema}.stream_part p
+     where p.job_id = p_id and p.step_name = p_name collate "C" and p.step_number = p_number and p.state = 'kept';
+end
+$fn$;
+
+-- write_streams: store what a running job has written, in its order.
+--
+-- Params   p_session, p_id, p_claims: the run. Arrays of one length, with one change per position:
+--          whats      chunks: counts chunks of vals (JSON texts) belong to the part nths, of which they are not the first
+--                     befores. streams, names and numbers say where it goes, and which step writes it.
+--                     kept, taken_back: the part nths ends so.
+--                     withdrawn: what has been kept of the step (names, numbers) is taken back.
+-- Returns  whether the run holds its job. The call may be repeated, also with further changes at its end.
+create or replace function {schema}.write_streams(
+    p_session bigint, p_id bigint, p_claims bigint, p_whats text[], p_nths integer[], p_streams text[], p_names text[],
+    p_numbers integer[], p_befores integer[], p_counts integer[], p_vals text[]
+) returns boolean
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_part  {schema}.stream_part;
+    v_used  integer := 0;  -- of p_vals
+    v_known integer;       -- the chunks of a change that are stored already
+    v_last  bigint;
+begin
+    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+        return false;
+    end if;
+    for i in 1 .. cardinality(p_whats) loop
+        select p.* into v_part from {schema}.stream_part p where p.job_id = p_id and p.claims = p_claims and p.nth = p_nths[i];
+        if p_whats[i] = 'withdrawn' then
+            perform {schema}.take_back_step(p_id, p_names[i], p_numbers[i]);
+        elsif p_whats[i] <> 'chunks' then
+            perform {schema}.end_part(v_part, p_whats[i]) where v_part.state = 'open';
+        else
+            if not found then
+                insert into {schema}.stream_part (job_id, claims, nth, stream, part, step_name, step_number, expires_at)
+                values (p_id, p_claims, p_nths[i], p_streams[i], {schema}.last_offset(p_id, p_streams[i]) + 1, p_names[i], p_numbers[i],
+                        now() + {streams_kept})
+                returning * into v_part;
+            end if;
+            v_known := v_part.chunks - p_befores[i];
+            if v_part.state = 'open' and v_known < p_counts[i] then
+                v_last := {schema}.last_offset(p_id, v_part.stream);
+                insert into {schema}.stream_event (job_id, stream, seq, part, what, value)
+                select p_id, v_part.stream, v_last + c.place, v_part.part, 'chunk', c.value::json
+                  from unnest(p_vals[v_used + v_known + 1 : v_used + p_counts[i]]) with ordinality as c (value, place);
+                update {schema}.stream_part p set chunks = p_befores[i] + p_counts[i]
+                 where p.job_id = p_id and p.claims = p_claims and p.nth = p_nths[i];
+            end if;
+            v_used := v_used + p_counts[i];
+        end if;
+    end loop;
+    perform {schema}.tell_readers(p_id);
+    return true;
+end
+$fn$;
+
+-- detach_streams: let the streams of a job go on without its steps. Internal; the caller is about to delete all of these.
+--
+-- Params   p_done: the job is done, so the time of all its parts begins now.
+create or replace function {schema}.detach_streams(p_id bigint, p_done boolean) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    perform {schema}.close_parts(p_id);
+    update {schema}.stream_part p set step_name = null, step_number = null, expires_at = now() + {streams_kept}
+     where p.job_id = p_id and (p.step_name is not null or p_done);
+end
+$fn$;
+
+-- take_back_all: take back all that a job has written, because another job gets its id. Internal.
+create or replace function {schema}.take_back_all(p_id bigint) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    perform {schema}.end_part(p, 'taken_back') from {schema}.stream_part p where p.job_id = p_id and p.state <> 'taken_back';
+end
+$fn$;
+
+-- prune_streams: remove a batch of the streams whose time is over. Internal; called by prune.
+--
+-- Returns  how many rows were removed or put off. The parts of a job go after its events.
+create or replace function {schema}.prune_streams(p_limit integer) returns integer
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_ids    bigint[] := array(select distinct x.job_id from (
+        select p.job_id from {schema}.stream_part p where p.expires_at < clock_timestamp() order by p.expires_at limit p_limit) x);
+    v_events integer;
+    v_parts  integer;
+    v_needed bigint[];
+    v_later  integer;
+begin
+    v_needed := array(
+        select i from unnest(v_ids) as i
+         where exists (select from {schema}.job j where j.id = i offset 0)
+            or exists (select from {schema}.dead_letter d where d.id = i offset 0)
+            or exists (select from {schema}.history h where h.id = i and h.finished_at > now() - {streams_kept} offset 0));
+    update {schema}.stream_part p set expires_at = now() + {streams_kept} where p.ctid = any (array(
+        select x.ctid from {schema}.stream_part x where x.job_id = any (v_needed) and x.expires_at < now() for update skip locked));
+    get diagnostics v_later = row_count;
+    v_ids := array(select unnest(v_ids) except select unnest(v_needed));
+    delete from {schema}.stream_event e where e.ctid = any (array(
+        select x.ctid from {schema}.stream_event x where x.job_id = any (v_ids) limit 10 * p_limit for update skip locked));
+    get diagnostics v_events = row_count;
+    delete from {schema}.stream_part p where p.ctid = any (array(
+        select x.ctid from {schema}.stream_part x
+         where x.job_id = any (array(select i from unnest(v_ids) as i
+                                      where not exists (select from {schema}.stream_event e where e.job_id = i offset 0)))
+           for update skip locked));
+    get diagnostics v_parts = row_count;
+    return v_later + v_events + v_parts;
+end
+$fn$;
+
+-- read_streams: the next events of streams, and the state of their jobs at the same instant.
+--
+-- Params   p_waiter: the channel on which the caller listens, to be told of further events for at least 30 s; null: only
+--          read. An event that commits while the caller registers may come without a notification.
+--          p_ids, p_streams, p_afters: a job, a stream and an offset per position. p_most: events for each of them.
+-- Returns  for each position (nth) its events after the offset, or one row without an event. last: the stream's latest
+--          offset. status: living, done, dead, cancelled; gone: the job is deleted, or done for too long; null: unknown.
+-- Rights   those of its owner, as await_results.
+create or replace function {schema}.read_streams(p_waiter text, p_ids bigint[], p_streams text[], p_afters bigint[], p_most integer)
+returns table (nth integer, status text, last bigint, seq bigint, part bigint, what text, value text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+#variable_conflict use_column
+declare
+    v_now timestamptz := clock_timestamp();
+begin
+    if p_waiter is not null then
+        perform set_config('synchronous_commit', 'off', true);  -- as in await_results
+        insert into {schema}.awaited as a (job_id, waiter, until)
+        select distinct i.id, p_waiter, v_now + interval '1 minute' from unnest(p_ids) as i (id)
+         where not exists (select from {schema}.awaited x
+                            where x.job_id = i.id and x.waiter = p_waiter and x.until > v_now + interval '30 s' offset 0)
+         order by 1
+            on conflict (job_id, waiter) do update set until = excluded.until;
+    end if;
+    return query
+    select r.nth::integer, j.status, j.last, e.seq, e.part, e.what, e.value::text
+      from unnest(p_ids, p_streams, p_afters) with ordinality as r (id, stream, after, nth)
+     cross join lateral (
+           select coalesce(
+                      (select 'living' from {schema}.job x where x.id = r.id),
+                      (select d.status::text from {schema}.dead_letter d where d.id = r.id),
+                      (select case when h.finished_at > v_now - {streams_kept} then 'done' else 'gone' end
+                         from {schema}.history h where h.id = r.id limit 1),
+                      (select case when max(p.expires_at) > v_now then 'done' when count(*) > 0 then 'gone' end
+                         from {schema}.stream_part p where p.job_id = r.id),
+                      (select 'gone' from {schema}.deleted_job x where x.id = r.id)) as status,
+                  {schema}.last_offset(r.id, r.stream) as last
+           offset 0) j
+      left join lateral (select x.seq, x.part, x.what, x.value from {schema}.stream_event x
+                          where j.status <> 'gone' and x.job_id = r.id and x.stream = r.stream collate "C" and x.seq > r.after
+                          order by x.seq limit p_most) e on true
+     order by r.nth, e.seq;
+end
+$fn$;
