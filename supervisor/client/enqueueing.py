@@ -36,7 +36,16 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.handler import BoundHandler, Handler, install_enqueuer
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
-from supervisor.model.new_job import NewJob, SimilarJobs, all_sealed, elements, job_options, sealed_payload, variants
+from supervisor.model.new_job import (
+    NewJob,
+    SimilarJobs,
+    all_sealed,
+    elements,
+    job_options,
+    sealed_payload,
+    similar,
+    variants,
+)
 from supervisor.model.options import EnqueueOptions, JobOptions, OnConflict
 
 if TYPE_CHECKING:
@@ -322,7 +331,7 @@ def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
     keyed = any(job.unique_key is not None for job in variants(jobs))
     if keyed:
         most = MAX_DOCUMENT_BYTES
-    if isinstance(jobs, SimilarJobs) and len(jobs) >= _SHORT_FROM and _bytes(short := jobs.document(asked)) <= most:
+    if len(jobs) >= _SHORT_FROM and (alike := similar(jobs)) and _bytes(short := alike.document(asked)) <= most:
         return [short]
     parts: list[list[str]] = [[]]
     total = size = 0

@@ -246,6 +246,25 @@ class SimilarJobs(Sequence[NewJob]):
         return self.payloads.texts() if isinstance(self.payloads, Columns) else iter(self.payloads)
 
 
+def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
+    """Return *jobs*, at least one, as SimilarJobs. Return None if they differ in more than payloads and keys."""
+    if isinstance(jobs, SimilarJobs):
+        return jobs
+    first = jobs[0]
+    keys = {name: [*map(attrgetter(name), jobs)] for name in first.keys}
+    own = {name: first.more[name] for name in keys if name in first.more}
+    if (
+        len(set(map(_common_of, jobs))) > 1
+        or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in USUAL)  # some chose the default
+        or any(None in each for each in keys.values())
+        or any(
+            (job.unique_key is None) != (first.unique_key is None) or {**job.more, **own} != first.more for job in jobs
+        )
+    ):
+        return None
+    return SimilarJobs(first, [job.payload_json for job in jobs], keys)
+
+
 def variants(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return some of *jobs* that together have all the options that any of *jobs* has."""
     return (jobs.first,) if isinstance(jobs, SimilarJobs) else jobs
@@ -273,6 +292,7 @@ def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     return [f"{head}{payload}}}" for payload in jobs.texts()]
 
 
+_common_of: Final = attrgetter("kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *USUAL)
 _more_of: Final = attrgetter(*MORE)
 _NO_MORE: Final = (None,) * len(MORE)
 

@@ -9,10 +9,11 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor import Enqueued, enqueue, enqueue_many, handler
+from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import InvalidJob, UniqueConflict
 from tests.db.shared import own_db, shares_db
 from tests.db.test_enqueue_unique import end
+from tests.db.test_kinds import declare
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder
 
@@ -78,6 +79,32 @@ def test_generated_bulks_make_what_single_calls_make(db: Database) -> None:
         assert made(conn, enqueue_many(conn, jobs)) == singly, case
         if case % 2:
             assert made(conn, alike.enqueue_many(conn, payloads)) == singly, case
+
+
+@pytest.mark.parametrize("declared", [{}, {"queue": "own", "concurrency_limit": 2}, {"ordering_key": "o{account}"}])
+def test_jobs_by_name_that_are_alike_or_nearly_so_make_what_single_calls_make(db: Database, declared: Any) -> None:
+    declare(db, {"sets.named": declared})
+    conn = db.connect(autocommit=False)
+    limited = {"concurrency_key": "c", "concurrency_limit": 4}
+    for common, last in [
+        ({"unique_key": "k{key}"}, {}),
+        ({"fair_key": "f"}, {"fair_key": "f{account}"}),
+        ({"fair_key": "f"}, {"fair_key": None}),
+        ({"fair_key": "f"}, {"fair_weight": 2}),
+        ({"unique_key": "k"}, {"unique_key": None}),
+        ({}, {"unique_key": "k"}),
+        ({}, {"ordering_key": "o"}),
+        ({}, {"queue": "default"}),
+        ({}, {"in_": 3600}),
+        ({}, {"timeout": 5}),
+        ({}, {"headers": {"a": "b"}}),
+        (limited, {"concurrency_key": "d"}),
+        (limited, {"concurrency_limit": 5}),
+    ]:
+        each = [({"n": n, "key": n, "account": n % 3}, common | (last if n == 20 else {})) for n in range(21)]
+        singly = made(conn, [enqueue(conn, "sets.named", payload, **options) for payload, options in each])
+        jobs = [NewJob("sets.named", payload, **options) for payload, options in each]
+        assert made(conn, enqueue_many(conn, jobs)) == singly, (common, last)
 
 
 def test_jobs_with_unique_keys_take_one_insert_even_if_some_keys_are_taken(db: Database) -> None:

@@ -42,6 +42,17 @@ create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now t
                 with ordinality as own (payload, {keys_names}, ord) on true
 $fn$;
 
+-- long_form: the elements that `like` and `each` of enqueue_many stand for. Internal; PostgreSQL inlines it.
+--
+-- Returns  job: the element. payload, keys_fit: for checks that need not build it.
+create or replace function {schema}.long_form(p_like jsonb, p_each jsonb)
+returns table (ord bigint, job jsonb, payload jsonb, keys_fit boolean)
+language sql stable as $fn$
+    select own.ord, p_like || jsonb_strip_nulls(jsonb_build_object({own.keys_pairs})) || jsonb_build_object('payload', own.payload),
+           own.payload, least({own.keys_bytes}) >= 1 and greatest({own.keys_bytes}) <= 1024
+      from rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists}) with ordinality as own (payload, {keys_names}, ord)
+$fn$;
+
 -- each_problem: describe what is wrong with `each` of enqueue_many; null if nothing is. Internal.
 create or replace function {schema}.each_problem(p_like jsonb, p_each jsonb) returns text
 language plpgsql stable as $fn$
@@ -56,13 +67,10 @@ begin
     end if;
     -- The full check is needed only where a job's own values are not plainly right.
     return (select format('job %s: %s', p.ord, p.problem)
-              from (select own.ord, {schema}.problem(p_like || jsonb_strip_nulls(jsonb_build_object({own.keys_pairs}))
-                                                            || jsonb_build_object('payload', own.payload)) as problem
-                      from rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists})
-                           with ordinality as own (payload, {keys_names}, ord)
-                     where jsonb_typeof(own.payload) <> 'object' or pg_column_size(own.payload) >= {small_json}
-                           and {schema}.json_problem('payload', own.payload, {max_payload_bytes}) is not null
-                        or least({own.keys_bytes}) < 1 or greatest({own.keys_bytes}) > 1024
+              from (select l.ord, {schema}.problem(l.job) as problem
+                      from {schema}.long_form(p_like, p_each) l
+                     where jsonb_typeof(l.payload) <> 'object' or not l.keys_fit
+                        or {schema}.json_problem('payload', l.payload, {max_payload_bytes}) is not null
                     offset 0) p
              where p.problem is not null
              order by p.ord limit 1);
@@ -139,7 +147,7 @@ $fn$;
 -- Params   jobs: a JSON array of objects with the names of enqueue's parameters. run_at is ISO text; delay, timeout,
 --          rate_period, unique_for and start_within are seconds; after is an array of ids.
 --          Jobs that differ only in payloads and keys are read much faster as {"like": one such object, "each":
---          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`, and are not filled.
+--          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`.
 -- Returns  one row per job: ord (from 1), id, created.
 -- Order    The ids rise with the position. Jobs with a unique_key are added after the others, in the order of their
 --          keys. So two bulks with common keys cannot deadlock.
@@ -155,6 +163,7 @@ declare
     c_more       constant text[] := array[{more_texts}];
     c_set_from   constant integer := 20;  -- fewer unique keys are not worth the subtransaction of add_all_keyed
     v_now        timestamptz := clock_timestamp();
+    v_like       jsonb;
     v_each       jsonb;
     v_problem    text;
     v_plain      boolean;
@@ -177,7 +186,18 @@ declare
 begin
     if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
         v_each := enqueue_many.jobs -> 'each';
-        enqueue_many.jobs := jsonb_build_array(enqueue_many.jobs -> 'like');
+        v_like := enqueue_many.jobs -> 'like';
+        v_problem := {schema}.each_problem(v_like, v_each);
+        if v_problem is not null then
+            raise exception '%', v_problem using errcode = '22023';
+        end if;
+        enqueue_many.jobs := jsonb_build_array(v_like);
+        -- Keys that name arguments are filled from each payload, so such jobs need the long form.
+        if v_like -> 'as_given' is distinct from 'true' and ((v_each - 'payload')::text like '{%{%' or exists (
+            select from unnest(array[{keys_texts}]) as k (name)
+             where coalesce(v_like ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_like ->> 'kind')) like '%{%')) then
+            select jsonb_agg(l.job order by l.ord), null into enqueue_many.jobs, v_each from {schema}.long_form(v_like, v_each) l;
+        end if;
     end if;
     if jsonb_typeof(enqueue_many.jobs) is distinct from 'array' then
         raise exception 'jobs must be a JSON array' using errcode = '22023';
@@ -229,9 +249,7 @@ begin
             raise;
         end if;
     end;
-    if v_problem is null and v_each is not null then
-        v_problem := {schema}.each_problem(enqueue_many.jobs -> 0, v_each);
-    elsif v_problem is null and v_plain then
+    if v_problem is null and v_plain and v_each is null then
         -- All jobs are plain rows. So one statement adds them, and its trigger sends the wake-ups.
         return query
         with added as (
