@@ -22,6 +22,7 @@ class Row:
         options: Those of each job. Keys name the argument `account`, which has *keys* different values.
         floor: The loop that runs instead of the service.
         bulk: The clock runs while the jobs are added, and nothing runs them.
+        logs: Its lines must all be in the service's log too.
     """
 
     title: str
@@ -34,6 +35,7 @@ class Row:
     keys: int = 1
     floor: str | None = None
     bulk: bool = False
+    logs: bool = False
 
     @property
     def waits(self) -> bool:
@@ -98,7 +100,7 @@ ROWS: Final = {
     "log": Row(
         "one log line", 20_000,
         (_DONE, _each("supervisor.run_log where job_id >= %(first)s and lines like '%% was sent%%'")),
-        "empty", 0.5, jobs.tell,
+        "empty", 0.5, jobs.tell, logs=True,
     ),
     "bulk": Row("bulk enqueue", 10_000, (_each("supervisor.job where id >= %(first)s"),), bulk=True),
     "bulk-unique": Row(

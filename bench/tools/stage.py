@@ -96,6 +96,8 @@ class Stage:
 
         with psycopg.connect(self.url) as conn:
             yield measure
+        if one.logs and service.events("log.dropped"):
+            raise RuntimeError(f"the service has dropped log lines of jobs with {one.title}")
 
     @contextmanager
     def _loop(self, one: Row) -> Iterator[Callable[[int], Measured]]:

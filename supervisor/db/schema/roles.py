@@ -136,6 +136,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "names_gate": (),
     "new_job": (),
     "new_jobs": (),
+    "long_form": (),
     "each_problem": (),
     "add_all_keyed": (),
     "key_holder": (),
