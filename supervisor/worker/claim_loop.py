@@ -5,7 +5,7 @@
     wake, free slots --> should claim ---+--> work() --> executor.take
 
 While one round trip is under way, further results collect for the next one. So batches form by themselves. If jobs
-wait in the backlog, successes also collect for 10 ms: to store each job by itself would cost more than to run it.
+wait in the backlog, successes also collect for 25 ms: to store each job by itself would cost more than to run it.
 
 Always true: if the answer to a claim was lost, the worker moves to a new session before it claims again. It claims
 nothing while `max_unacked` results wait to be stored. The scoreboard shows since when the worker has waited for the
@@ -42,7 +42,7 @@ from supervisor.worker.session import Session
 _FLOOD: Final = 10  # so many jobs of unknown kinds in one batch are a flood
 _FLOOD_ROWS: Final = 5000  # in a flood, one statement examines so many rows
 _DUE_FOR_S: Final = 0.5  # and skips jobs that became due more recently: a worker that knows their kind may take them
-_COLLECT_S: Final = 0.01  # between two round trips that only acknowledge successes
+_COLLECT_S: Final = 0.025  # between two round trips that only acknowledge successes
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 
 log = get_logger("worker")

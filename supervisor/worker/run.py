@@ -146,8 +146,9 @@ class Run:
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
         job = self.job
+        tid = job.tid if self.calls is None else ""  # its first step moves the row
         # The constructor of a named tuple takes three times as long.
-        return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, job.tid))
+        return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, tid))
 
     @property
     def returns(self) -> Returns | None:

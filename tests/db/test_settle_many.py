@@ -10,6 +10,7 @@ import pytest
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.queries.run_ends import finishing
+from supervisor.db.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.db.schema.constants import GATES
 from supervisor.db.sending import array
 from supervisor.db.statements import statement
@@ -63,6 +64,9 @@ def running(db: Database, worker: Holder, rng: random.Random) -> list[Held]:
         "insert into supervisor.need (name, state, since, stage_at, ok_at)"
         " values ('mail', 'watched', now(), now(), now())"
     )
+    step = StoredStep("pay", 1, 1, "step", "done", "7", 0)
+    notes = [StepNote(job.id, job.token, step, None, 0.5) for job in held if rng.random() < 0.3]
+    assert len(store_steps_sync(worker.conn, db.schema, worker.session, notes)) == len(notes)
     for job in held:
         for change in CHANGES:
             if rng.random() < 0.12:
@@ -140,6 +144,7 @@ def test_many_ends_at_once_are_the_same_as_one_by_one(db: Database, seed: int) -
 
     assert sorted(answers) == sorted(one_by_one)
     assert effects == tables(worker.conn)
+    assert db.rows("select job_id from supervisor.step except select job_id from supervisor.gated") == []
 
 
 @pytest.mark.parametrize("keep", [0, 1, 2])

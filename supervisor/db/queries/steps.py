@@ -8,11 +8,12 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple, TypeVar
 
-from psycopg import AsyncConnection, Connection
+from psycopg import Connection
 
 from supervisor.adapters.operation import Operation
 from supervisor.db.arrays import numbers, quoted, seconds
-from supervisor.db.fetch import FetchedRow, rows, rows_sync
+from supervisor.db.connections.service_connection import ServiceConnection, prepared
+from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import keyring, open_, seal
 
@@ -94,9 +95,9 @@ class EndOfJob(NamedTuple):
     attempts: int | None
 
 
-async def store_steps(conn: AsyncConnection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
+async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*. Return the indexes of those that were stored. The others are of runs that have lost their jobs."""
-    return _stored(await rows(conn, schema, "store_steps", **noted(session, notes)))
+    return _stored(await conn.fetch(prepared("store_steps", schema), noted(session, notes)))
 
 
 def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:

@@ -4,12 +4,13 @@
 --   a run waits                 --await_steps--> waiting --settle, event 'waiting'--> queued (057_steps_waking.sql)
 --
 -- What must hold   Every write of a run checks the session and the token, as an acknowledgement does.
---                  A job with steps has a row in gated, so that its end finds them (steps_ended). Other jobs pay nothing.
+--                  A job with steps is marked as gated, so that its end finds them (steps_ended). Other jobs pay nothing.
+--                  It gets its row in the table gated when a run ends without success (move_jobs).
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- held_runs: lock the rows of running jobs, and mark them as jobs that have steps. Internal.
 --
--- Params   arrays of one length, with one run per position; each run occurs once. p_progress: a step has ended, so
+-- Params   arrays of one length, with one run per position; a run may occur again. p_progress: a step has ended, so
 --          attempts and crashes are counted anew: this run is the first attempt.
 -- Returns  the positions in the arrays of the runs that the session still holds; null if there is none, or if the
 --          session is closed.
@@ -19,32 +20,25 @@ returns integer[]
 language plpgsql {pinned_joins} as $fn$
 declare
     v_held    integer[];
-    v_new     integer[];  -- jobs without steps until now
-    v_changed integer[];
+    v_changed bigint[];  -- jobs without steps until now, and:
+    v_anew    bigint[];  -- jobs whose counts begin anew
 begin
-    if not exists (select from {schema}.session s where s.id = p_session and s.closed_at is null) then
-        return null;
-    end if;
-    select array_agg(h.place), array_agg(h.place) filter (where h.gated is not true),
-           array_agg(h.place) filter (where h.gated is not true or h.progress and (h.attempts > 1 or h.crashes > 0))
-      into v_held, v_new, v_changed
-      from (select r.place::integer as place, r.progress, j.gated, j.attempts, j.crashes
-              from unnest(p_ids, p_claims, p_progress) with ordinality as r (id, claims, progress, place)
-              join {schema}.job j on j.id = r.id and j.lease = p_session and j.claims = r.claims
-             order by r.id
-               for no key update of j) h;
+    select array_agg(r.place), array_agg(r.id) filter (where j.gated is not true or r.progress and j.charged),
+           array_agg(r.id) filter (where r.progress and j.charged)
+      into v_held, v_changed, v_anew
+      from (select n.id, n.claims, n.progress, n.place::integer
+              from unnest(p_ids, p_claims, p_progress) with ordinality as n (id, claims, progress, place) order by n.id) r
+     cross join lateral (
+           select x.gated, x.attempts > 1 or x.crashes > 0 as charged from {schema}.job x
+            where x.id = r.id and x.lease = p_session and x.claims = r.claims
+              for no key update) j
+     where exists (select from {schema}.session s where s.id = p_session and s.closed_at is null);
     if v_changed is not null then
         update {schema}.job j
            set gated = true,
-               attempts = case when p_progress[c.place] then least(j.attempts, 1) else j.attempts end,
-               crashes = case when p_progress[c.place] then 0 else j.crashes end
-          from unnest(v_changed) as c (place)
-         where j.id = p_ids[c.place];
-    end if;
-    if v_new is not null then
-        insert into {schema}.gated (job_id, gate, due_at)
-        select j.id, null, greatest(j.run_at, 'epoch')
-          from unnest(v_new) as n (place) join {schema}.job j on j.id = p_ids[n.place];
+               attempts = case when j.id = any (v_anew) then least(j.attempts, 1) else j.attempts end,
+               crashes = case when j.id = any (v_anew) then 0 else j.crashes end
+         where j.id = any (v_changed);
     end if;
     return v_held;
 end
@@ -68,25 +62,12 @@ create or replace function {schema}.store_steps(
 language plpgsql {pinned_joins} as $fn$
 declare
     v_now      timestamptz := clock_timestamp();
-    v_ids      bigint[];
-    v_claims   bigint[];
     v_progress boolean[];
-    v_held     integer[];
     v_kept     integer[];
 begin
-    select array_agg(r.id), array_agg(r.claims), array_agg(r.progress) into v_ids, v_claims, v_progress
-      from (select n.id, n.claims, bool_or(n.state = 'done' and n.kind <> 'branch' and n.ran_s is not null) as progress
-              from unnest(p_ids, p_claims, p_states, p_kinds, p_ran_s) as n (id, claims, state, kind, ran_s)
-             group by n.id, n.claims) r;
-    v_held := {schema}.held_runs(p_session, v_ids, v_claims, v_progress);
-    if cardinality(v_held) = cardinality(v_ids) then
-        v_kept := array(select generate_subscripts(p_ids, 1));
-    else
-        select array_agg(n.place::integer) into v_kept
-          from unnest(v_held) as h (place)
-          join unnest(p_ids, p_claims) with ordinality as n (id, claims, place)
-            on n.id = v_ids[h.place] and n.claims = v_claims[h.place];
-    end if;
+    v_progress := array(select n.state = 'done' and n.kind <> 'branch' and n.ran_s is not null
+                          from unnest(p_states, p_kinds, p_ran_s) as n (state, kind, ran_s));
+    v_kept := {schema}.held_runs(p_session, p_ids, p_claims, v_progress);
     if v_kept is null then
         return;
     end if;
@@ -264,8 +245,6 @@ begin
     perform {schema}.detach_streams(x.job_id, true)
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
-    with gone as materialized (
-        delete from {schema}.step s where s.job_id = any (p_ids) returning s.*)
     update {schema}.history h
        set steps = (select json_agg(json_build_object(
                                'name', g.name, 'number', g.number, 'kind', g.kind, 'state', g.state,
@@ -278,8 +257,9 @@ begin
                                order by g.place, g.name, g.number)
                       from (select s.*, sum(case when h.payload is not null then octet_length(s.value::text) end)
                                             over (order by s.place, s.name, s.number) as upto
-                              from gone s where s.job_id = h.id and s.kind <> 'branch') g)
+                              from {schema}.step s where s.job_id = h.id and s.kind <> 'branch') g)
      -- The time finds the partition. The clock may have been set back since the transaction began.
      where h.id = any (p_ids) and h.finished_at >= least(now(), v_now - interval '1 minute');
+    delete from {schema}.step s where s.job_id = any (p_ids);
 end
 $fn$;

@@ -129,6 +129,8 @@ declare
     v_kinds    text[];
     v_failures text[];
     v_waiting  bigint[];
+    v_gated    bigint[];  -- with the run_at that they had
+    v_due      timestamptz[];
 begin
     if not p_events <@ array[{run_ends}] then
         raise exception 'unknown event %', (select quote_nullable(min(e)) from unnest(p_events) e where e not in ({run_ends}))
@@ -213,15 +215,17 @@ begin
               from judged x
              where j.ctid = x.tid and x.over is null
             returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
-                      j.attempts, j.crashes, null::jsonb as entry)
+                      j.attempts, j.crashes, null::jsonb as entry, x.run_at as was_due)
         select * from queued
         union all
         select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
-               x.new_attempts, x.new_crashes, x.entry
+               x.new_attempts, x.new_crashes, x.entry, x.run_at
           from judged x where x.over is not null
     loop
         id := r.id;
         if r.gated then
+            v_gated := v_gated || id;
+            v_due := v_due || r.was_due;
             perform {schema}.run_started(r.id, r.started_at);
             perform {schema}.close_parts(r.id) where exists (select from {schema}.stream_part p where p.job_id = r.id and p.state = 'open');
         end if;
@@ -260,6 +264,11 @@ begin
         status := 'queued';
         return next;
     end loop;
+    if v_gated is not null then  -- a job that has only steps needs no row while it runs (057_steps.sql)
+        insert into {schema}.gated (job_id, gate, due_at)
+        select n.id, null, greatest(n.due_at, 'epoch') from unnest(v_gated, v_due) as n (id, due_at)
+         where not exists (select from {schema}.gated g where g.job_id = n.id offset 0);
+    end if;
     if v_failed is not null then
         perform {schema}.note_failures(v_failed, v_kinds, v_failures, false);
     end if;
