@@ -17,11 +17,21 @@ create trigger no_end before {moment} on supervisor.job for each row when ({what
 
 
 @pytest.mark.parametrize(
-    ("kind", "payload", "moment", "ends"),
-    [("t.effect", {"note": "odd"}, "delete", "done"), ("t.fail", {"times": 99}, "update", "dead")],
+    ("kind", "payload", "moment", "ends", "attempts"),
+    [
+        ("t.effect", {"note": "odd"}, "delete", "done", 1),
+        ("t.fail", {"times": 99}, "delete", "dead", 1),
+        ("t.fail", {"times": 99}, "update", "dead", 2),  # the retry is refused
+    ],
 )
 def test_others_go_on_beside_it(
-    kind: str, payload: dict[str, object], moment: str, ends: str, db: Database, service: Callable[..., Service]
+    kind: str,
+    payload: dict[str, object],
+    moment: str,
+    ends: str,
+    attempts: int,
+    db: Database,
+    service: Callable[..., Service],
 ) -> None:
     what = (
         "old.queue = 'odd'"
@@ -29,8 +39,8 @@ def test_others_go_on_beside_it(
         else "old.queue = 'odd' and old.lease is not null and new.lease is null"
     )
     db.execute(GUARD.format(moment=moment, what=what))
-    one = service(processes=1, concurrency=1, prefetch=1)
-    [odd] = enqueue(db, kind, payload, queue="odd", max_attempts=1)
+    one = service(processes=1, concurrency=1, prefetch=1, retry_base_s=0.05)
+    [odd] = enqueue(db, kind, payload, queue="odd", max_attempts=attempts)
     told = one.wait_event("result.set_aside")
     assert (told["job_id"], "not this one" in told["reason"]) == (odd, True)
     enqueue(db, "t.effect", {"note": "other"}, count=5)
@@ -39,4 +49,4 @@ def test_others_go_on_beside_it(
     assert db.value("select status from supervisor.jobs where id = %s", [odd]) == "running"
     db.execute("drop trigger no_end on supervisor.job")
     db.wait_for("select status from supervisor.jobs where id = %s", ends, 40, params=[odd])
-    assert db.value("select claims from supervisor.jobs where id = %s", [odd]) == 1
+    assert db.value("select claims from supervisor.jobs where id = %s", [odd]) == attempts
