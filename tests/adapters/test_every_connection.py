@@ -12,6 +12,7 @@ from sqlalchemy import Engine, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from supervisor import (
+    StreamEnd,
     answer_step,
     cancel_jobs,
     delete_jobs,
@@ -30,6 +31,7 @@ from supervisor import (
     retry_jobs,
     send,
     signal,
+    stream_of,
 )  # fmt: skip
 from supervisor.errors import (
     CannotWait,
@@ -192,6 +194,20 @@ def test_every_function_takes_every_connection(shop: Database, run: Run, script:
     run(shop, script)
     asked, found = SCRIPTS[script]
     assert shop.rows(asked) == [found]
+
+
+def test_a_stream_that_has_ended_is_read_on_every_connection(shop: Database, run: Run) -> None:
+    def script(conn: Any, write: Write) -> Script:
+        [job] = yield enqueue_many(conn, [NewJob("k")])
+        yield write(f"insert into supervisor.stream_event values ({job.id}, 1, 1, 'main', 'chunk', '\"änn\"')")
+        yield cancel_jobs(conn, job)
+        events = stream_of(conn, job)
+        next_of: Any = anext if hasattr(events, "__anext__") else next
+        assert (yield next_of(events)).value == "änn"
+        assert (yield next_of(events)) == StreamEnd(1, "cancelled")
+        assert (yield next_of(events, None)) is None
+
+    run(shop, script)
 
 
 def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -> None:

@@ -2,10 +2,15 @@
 
 import asyncio
 import json
+import re
 import threading
 from contextlib import suppress
+from typing import Annotated
 
+import fastapi
+import httpx
 import pytest
+from fastapi.responses import StreamingResponse
 from pydantic_ai import Agent, ModelResponse, ModelRetry
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
@@ -15,6 +20,7 @@ from supervisor import (
     Chunk,
     Job,
     PartKept,
+    Results,
     StreamEnd,
     TakenBack,
     adapters,
@@ -33,6 +39,7 @@ from supervisor.runtime import encryption
 from supervisor.testing import survives
 from tests.durable.stage import DAY, db, key, shared_dbs, stage
 from tests.support.queue import Holder
+from tests.support.service import ROOT
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
 
@@ -305,6 +312,20 @@ def test_server_sent_events_go_on_behind_the_last_id(stage):
     for bad in ("x", "-1", "4"):
         with pytest.raises(InvalidJob):
             list(server_sent_events(stage.conn, stage.id, last_event_id=bad))
+
+
+async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db):
+    run = Writer(db)
+    run.write(*chunks(1, "s", "ab"))
+    run.holder.settle([run.job], "dead")
+    [route] = re.findall(r"```python\n(@app.*?)```", (ROOT / "docs/streams.md").read_text(), re.DOTALL)
+    app = fastapi.FastAPI()
+    async with Results(db.conninfo) as results, httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+        names = {"Annotated": Annotated, "Header": fastapi.Header, "StreamingResponse": StreamingResponse}
+        exec(route, {**names, "app": app, "results": results, "server_sent_events": server_sent_events})
+        answer = await client.get(f"http://app/jobs/{run.id}/text", headers={"Last-Event-ID": "1"})
+    assert answer.headers["content-type"].startswith("text/event-stream")
+    assert re.findall("event: (.*)", answer.text) == ["taken_back", "end"]
 
 
 def test_a_quiet_response_gets_comments(db, monkeypatch):

@@ -111,7 +111,7 @@ class Sender:
 
     def answer(self, rows):
         """*rows* runs a statement and returns its rows. Returns whether any job had waited."""
-        asked = rows(self.ASKED) if rows("select from supervisor.step where kind = 'message' limit 1") else []
+        asked = rows(self.ASKED) if hasattr(Job, "receive") else []
         for job, topic in asked:
             for _ in range(2):
                 [(refusal,)] = rows("select supervisor.try_send(%s, %s, %s)", job, topic, str(self._sent[job, topic]))
