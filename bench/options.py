@@ -26,9 +26,9 @@ _COUNTED_PART: Final = 4
 _EMPTY_TIMES: Final = 5  # with --jobs: a few thousand empty jobs are over before all workers are awake
 _HEADLINES: Final = {
     "empty": "empty jobs",
-    "transaction": "with an insert in `job.transaction()`",
-    "order": "with an `ordering_key` of 1,000",
-    "order-one": "with one `ordering_key`",
+    "transaction": "jobs with an insert in `job.transaction()`",
+    "order": "ordered jobs of 1,000 keys",
+    "order-one": "ordered jobs of one key",
 }
 
 Rounds = dict[str, list[Measured]]
@@ -139,5 +139,5 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
             for delay, found in runs.items()
         },
     }
-    line = f"options: in a second {rates} ({options.processes} workers{away}; {ground.where()})"
+    line = f"options: {rates} a second ({options.processes} workers{away}; {ground.where()})"
     return Report(line, figures, tables, None, shown)

@@ -9,6 +9,7 @@ the commit to the empty queue. Processor time is counted until all effects are s
 Elsewhere: the rows (option_rows.py); the loops that are floors (floors.py).
 """
 
+import gc
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -124,6 +125,7 @@ class Stage:
     def _add(self, one: Row) -> Iterator[Callable[[int], Measured]]:
         def measure(jobs: int) -> Measured:
             payloads = _payloads(one, jobs)
+            gc.collect()  # a full collection takes half as long as a bulk, and would hit one row by chance
             with self._costs(jobs, time.process_time, conn.info.backend_pid) as found:
                 began = time.monotonic()
                 added = one.handler.at(**one.options).enqueue_many(conn, payloads)
