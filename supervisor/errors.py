@@ -283,6 +283,24 @@ class MessageRefused(SupervisorError):
         return f"job {self.job_id} is {self.reason}: only a queued or running job takes messages{remedy}"
 
 
+class StepTimeout(SupervisorError, TimeoutError):
+    """A try of a step has taken longer than its `timeout`. It may have had its effect all the same.
+
+    Attributes:
+        step: The name of the step.
+        seconds: Its timeout.
+    """
+
+    def __init__(self, step: str, seconds: float) -> None:
+        super().__init__(step)
+        self.args = (step, seconds)  # two arguments of OSError would be its number and its text
+        self.step = step
+        self.seconds = seconds
+
+    def __str__(self) -> str:
+        return f"step {self.step!r} took longer than its timeout of {self.seconds:g} s"
+
+
 class FailedJob(NamedTuple):
     """A gathered job that has failed. *status* is dead, cancelled, or gone if its record or its result is missing."""
 

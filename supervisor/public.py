@@ -21,6 +21,7 @@ from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
 from supervisor.model.cron import Cron
+from supervisor.model.ended import Ended, FinishedStep
 from supervisor.model.hooks import middleware, on_error, on_worker_start, on_worker_stop
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
@@ -34,8 +35,10 @@ __all__ = [
     "Cancel",
     "Chunk",
     "Cron",
+    "Ended",
     "Enqueued",
     "EnqueuedBatch",
+    "FinishedStep",
     "Forecast",
     "Found",
     "Handler",

@@ -217,7 +217,7 @@ def _lines(value: Any) -> list[str]:
 
 _MOST_OF_VALUE = 120
 _NEVER = 9999  # a run_at in this year means "never"
-_TIMES = ("created_at", "run_at", "start_by", "started_at", "finished_at", "cancel_at", "locked_until")
+_TIMES = ("created_at", "run_at", "start_by", "started_at", "finish_by", "finished_at", "cancel_at", "locked_until")
 
 
 def _show(

@@ -35,7 +35,7 @@ _COMMANDS: Final = {
     "retried": "put back by an operator ({by}) after it was {status}: its counts start at 0 again",
     "cancelled": "cancelled by an operator ({by})",
     "rescheduled": "moved by an operator ({by}) from {was} to {to}",
-    "expired": "found too late to start",
+    "expired": "found too late to run",
 }
 _DEAD: Final = {
     "attempts": "dead: all of its {max_attempts} attempts failed",
@@ -51,6 +51,7 @@ _DEAD: Final = {
     "signal": "dead: a signal did not come in time",
     "message": "dead: a message did not come in time",
     "jobs": "dead: jobs that it has gathered failed",
+    "deadline": "dead: it was not done in time (finish_within)",
     "operator": "dead: ended by an operator",
 }
 _CANCELLED: Final = {"expired": "cancelled: it had not started in time (start_within)"}

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, over
 from supervisor import adapters
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
+from supervisor.db.queries import follow_ups as follow_ups_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.inline import own_loop
@@ -29,6 +30,7 @@ from supervisor.inline.perform import Performance
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
+from supervisor.model.handler import registry
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import Outcome
 from supervisor.model.payload import check_name
@@ -148,6 +150,8 @@ def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | C
 def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
+    if any(handler.follow_up for handler in registry().values()):
+        yield follow_ups_sql.declare(runs.schema, {kind: one.follow_up for kind, one in registry().items()})
     if ahead_s:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
     while len(ran) < limit:
@@ -255,6 +259,8 @@ def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran
         reason = None
     elif settled.status == "cancelled" and outcome.event != JobEvent.EXPIRED:
         reason = "operator"
+    elif settled.status == "dead" and outcome.event == JobEvent.EXPIRED:
+        reason = "deadline"
     elif settled.status == "dead" and outcome.event == JobEvent.FAILED:
         reason = "attempts"
     due = settled.due_in_s

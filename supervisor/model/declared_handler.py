@@ -25,6 +25,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
+from supervisor.model.ended import follow_up_of
 from supervisor.model.hooks import StartHook
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
@@ -71,6 +72,7 @@ class Handler(BoundHandler[P]):
         batch: How many jobs one call gets at most; None if each call is for one job.
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
+        when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
     """
 
     kind: str
@@ -97,6 +99,8 @@ class Handler(BoundHandler[P]):
     batch: int | None
     needs: Needs
     rehearse: bool
+    when_dead: Handler[...] | None
+    follow_up: dict[str, Any] | None
 
     def __init__(
         self,
@@ -120,6 +124,7 @@ class Handler(BoundHandler[P]):
         batch: int | None = None,
         needs: str | Iterable[str] | None = None,
         rehearse: bool = False,
+        when_dead: Handler[...] | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
         self.fn = fn
@@ -158,6 +163,10 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, str(error)) from None
         self.batch = batch
         self.rehearse = rehearse
+        if when_dead is not None and not isinstance(when_dead, Handler):
+            raise InvalidHandler(kind, f"when_dead must be a function with @handler, not {type(when_dead).__name__}")
+        self.when_dead = when_dead
+        self.follow_up = None if when_dead is None else follow_up_of(kind, when_dead)
         self.signature = signature_of(kind, fn, batch)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
         self._keys = with_braces({"unique_key": unique_key, **self.more})
@@ -216,6 +225,11 @@ class Handler(BoundHandler[P]):
         named: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
         named |= {"arguments": self._named} if self._named else {}
         return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
+
+    def for_service(self, kill_after_s: float) -> dict[str, Any]:
+        """What a service with this setting tells the database: `declared`, and what applies when a job ends."""
+        ends = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
+        return self.declared | ends | ({} if self.follow_up is None else {"when_dead": self.follow_up})
 
     @property
     def place(self) -> str:

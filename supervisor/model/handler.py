@@ -100,6 +100,7 @@ def handler(
     batch: int | None = None,
     needs: str | Iterable[str] | None = None,
     rehearse: bool = False,
+    when_dead: Handler[...] | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
@@ -141,6 +142,8 @@ def handler(
             wait and lose no attempts (docs/outages.md). A name may have arguments, as in "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
             `job.rehearsal`, and must do no harm.
+        when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended
+            it. It takes an `Ended` (docs/endings.md).
         more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
             key applies to jobs that get the key by `.at(concurrency_key=...)`.
 
@@ -178,6 +181,7 @@ def handler(
             batch=batch,
             needs=needs,
             rehearse=rehearse,
+            when_dead=when_dead,
         )
         _register(made)
         return made

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from supervisor.adapters.protocols import AsyncConn, SyncConn
     from supervisor.model.backoff import Backoff, BackoffFunction
+    from supervisor.model.ended import FinishedStep
     from supervisor.model.job_options import Seconds
     from supervisor.model.new_job import NewJob
 
@@ -81,7 +82,9 @@ class Steps(Protocol):
         attempts: int,
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
+        timeout: Seconds | None,
     ) -> Any: ...
+    def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any: ...
     def transaction(self, name: str) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds) -> Any: ...
     def sleep_until(self, name: str, when: datetime) -> Any: ...
@@ -281,6 +284,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        timeout: Seconds | None = None,
     ) -> Awaitable[T]: ...
     @overload
     def step(
@@ -292,6 +296,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        timeout: Seconds | None = None,
     ) -> Any: ...
     def step(
         self,
@@ -302,6 +307,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        timeout: Seconds | None = None,
     ) -> Any:
         """Call *function* with *args* once in the life of the job, and return what it returns.
 
@@ -319,11 +325,22 @@ class Job:
             backoff: The wait between these tries, as for a handler.
             find_after: How long a call may still be under way after its process has died or it has timed out. *find*
                 is not asked before that.
+            timeout: How long one try may take. An async function is cancelled then, and a plain one sees
+                `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed.
 
         Raises:
+            StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
             InvalidStep: The step cannot be stored or read back. The job is dead, even if the handler catches this.
         """
-        return self._steps().step(name, function, args, find, attempts, backoff, find_after)
+        return self._steps().step(name, function, args, find, attempts, backoff, find_after, timeout)
+
+    def undo(self, step: FinishedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
+        """In a handler of `when_dead`: take back *step*, one of `ended.steps`, by calling *function* as a step.
+
+        If the ended job is retried, it begins again at the earliest step that was undone. The *options* are those of
+        `step`. Await it in an `async def` handler.
+        """
+        return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
     def step_transaction(self, name: str) -> StepTransaction:
         """Commit the handler's own writes together with a step: their effect in this database happens exactly once.

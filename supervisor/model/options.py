@@ -203,6 +203,7 @@ _TABLE: Final = (
            key="fair_key"),
     Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
     Option("tags", OptionType("text[]", check_tags), "A label by which the job is found; repeatable.", flag="tag"),
+    Option("finish_within", _length(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
@@ -298,6 +299,7 @@ class DeclaredOptions(TypedDict, total=False):
     fair_key: str | None
     fair_weight: int | None
     tags: Collection[str] | None
+    finish_within: Seconds | None
 
 
 class ScheduledOptions(DeclaredOptions, total=False):
@@ -333,6 +335,8 @@ class JobOptions(ScheduledOptions, total=False):
         unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
         start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
             cancelled as expired.
+        finish_within: The same for its end, with all waits and retries. If it is not done by then, it is stopped, and
+            is dead with the reason "deadline".
 
     Jobs with the following options wait for their turn, and do not delay other jobs (docs/order.md).
 
@@ -400,3 +404,4 @@ class JobFields:
     fair_key: str | None = None
     fair_weight: int | None = None
     tags: Collection[str] | None = None
+    finish_within: Seconds | None = None

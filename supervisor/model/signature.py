@@ -26,7 +26,7 @@ from typing import Annotated, Any, Final
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
 
-from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
+from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
 from supervisor.model.annotations import inspected, written_in
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
@@ -166,6 +166,8 @@ class Signature:
         except ValidationError as error:
             newer = all(problem["type"] in _UNKNOWN for problem in error.errors(include_url=False))
             raise (UnknownArguments if newer else PayloadInvalid)(self.kind, _describe(error)) from None
+        except CannotDecrypt:  # a part of the payload of a follow-up (ended.py)
+            raise
         except Exception as error:  # a validator of the user's types
             raise PayloadInvalid(self.kind, f"a validator raised {type(error).__name__}") from None
         for field, name in self.renamed:

@@ -33,6 +33,14 @@ FIND_AFTER_S: Final = 30.0
 """How long a call whose answer was lost may still be under way, unless its step says otherwise."""
 ROUND_HEADER: Final = "supervisor-round"
 """The header that says how often a job has started afresh."""
+FOLLOWS_HEADER: Final = "supervisor-follows"
+"""The header of a follow-up (when_dead), with the id of the job that has ended."""
+FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
+"""The header of that job, with the id of its latest follow-up."""
+UNDONE_HEADER: Final = "supervisor-undone"
+"""Another one of that job: the names of its steps that were undone, each with the follow-up that last did so."""
+MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
+"""The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000
 MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
@@ -58,6 +66,12 @@ def round_of(headers: str) -> int:
     """How often the job with these *headers* (JSON text) has started afresh."""
     found = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
     return found if isinstance(found, int) else 0
+
+
+def undone_by(headers: str, name: str) -> object:
+    """The follow-up that last undid a step *name* of the job with these *headers* (JSON text), or None."""
+    found = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
+    return found.get(name) if isinstance(found, dict) else None
 
 
 class Waiting(BaseException):

@@ -85,8 +85,8 @@ class ScoreboardFull(RuntimeError):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `start`, `progress`, `return_`, `free`, `tick`, `note_request`, `note_answer`,
-    `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
+    The worker calls `claim`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
+    `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
     The parent calls `create`, `read`, `overdue`, `mark_killed`, `withdraw`, `void_claims`, `set_lease_until`,
     `set_flags` and `fault`.
     """
@@ -170,6 +170,10 @@ class Scoreboard:
         mark = (offset + WITHDRAWN) >> 3
         token = self._words[mark + 1]
         return not token or token != self._words[word + 3] or self._words[mark] != self._words[word + 2]
+
+    def set_deadline(self, index: int, deadline_ns: int) -> None:
+        """Change what `start` has noted. It is one word, so any thread of the run may do this."""
+        self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
 
     def progress(self, index: int) -> None:
         """Note that this run has stored the end of a step."""

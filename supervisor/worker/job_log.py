@@ -54,7 +54,8 @@ class JobLog:
         outcome = run.outcome
         if outcome is None:
             return
-        over = _EXPIRED if outcome.event == JobEvent.EXPIRED else _OVER.get(answer.status)
+        too_late = outcome.event == JobEvent.EXPIRED
+        over = _EXPIRED if too_late and answer.status != "dead" else _OVER.get(answer.status)
         if over is None and outcome.reason == "no_key":
             over = _NO_KEY
         level, event = over or RUN_ENDS[outcome.event].log or ("", "")
@@ -71,7 +72,9 @@ class JobLog:
             facts["error"] = outcome.error.partition("\n")[0]
         if answer.status == "dead":
             dead_of = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_of
-            facts["reason"] = dead_of or outcome.reason
+            # Only a deadline ends a job as dead that was asked to stop as by a cancel, or claimed too late.
+            stopped = (run.stop_reason if run.started else outcome.reason) == "cancel"
+            facts["reason"] = "deadline" if stopped or too_late else dead_of or outcome.reason
         elif answer.status == "queued" and answer.due_in_s is not None:
             facts["retry_in_s"] = round(max(0.0, answer.due_in_s), 3)
         if suppressed:

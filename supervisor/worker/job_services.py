@@ -8,12 +8,14 @@ from dataclasses import dataclass, field, replace
 
 from supervisor.model.handler import Handler
 from supervisor.model.job import Lend
+from supervisor.worker.durable.function import is_out_of_time
 from supervisor.worker.durable.root import Root
 from supervisor.worker.durable.steps import WorkerSteps
 from supervisor.worker.durable.store import Store
 from supervisor.worker.frameworks import atomic_blocks
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
+from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
 
@@ -27,6 +29,7 @@ class Offers:
         steps: Where steps are stored.
         traces: Makes the spans of runs and steps.
         hooks: The hooks of the application.
+        step_limits: Ends steps that ignore their time limits.
         rehearsal: Whether the runs are rehearsals.
         outer_blocks: The `atomic()` blocks of a test or a rehearsal around the runs. Steps may write in these.
     """
@@ -37,6 +40,7 @@ class Offers:
     handlers: Mapping[str, Handler[...]] = field(default_factory=dict)
     traces: Traces = field(default_factory=Traces)
     hooks: RunningHooks = field(default_factory=RunningHooks)
+    step_limits: StepLimits = field(default_factory=StepLimits)
     rehearsal: bool = False
     undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
@@ -55,8 +59,8 @@ class WorkerRunServices:
         self.root = run.root = Root(run, offers)
 
     def cancelled(self) -> bool:
-        """Whether the run was asked to stop."""
-        return self._run.stop_reason is not None
+        """Whether the run was asked to stop, or the step that the caller is in has used up its time."""
+        return self._run.stop_reason is not None or is_out_of_time()
 
     @property
     def rehearsal(self) -> bool:

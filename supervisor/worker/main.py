@@ -77,6 +77,7 @@ from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.start_hooks import StartHooks
+from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.transactions import Transactions
 
@@ -203,6 +204,7 @@ class Worker:
                 self._handlers,
                 self._traces,
                 self._hooks,
+                StepLimits(self._board, settings.kill_after_s),
             ),
             sink=self._claim_loop,
             lease_until=self._session.lease_until,
@@ -225,7 +227,7 @@ class Worker:
                 self._board.set_header(state=WorkerState.READY)
                 kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
                 entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
-                declared = {kind: json.dumps(self._handlers[kind].declared) for kind in kinds}
+                declared = {kind: json.dumps(self._handlers[kind].for_service(settings.kill_after_s)) for kind in kinds}
                 self._channel.send(
                     Ready(os.getpid(), self._session.id, kinds, resident_bytes(), queues, entries, declared)
                 )

@@ -121,7 +121,8 @@ class RunMetrics:
         job, outcome = run.job, run.outcome
         event = outcome.event if outcome is not None else JobEvent.RELEASED
         if run.started or status != "queued":
-            self._jobs.inc((job.queue, job.kind, event if status == "queued" or event == JobEvent.EXPIRED else status))
+            by_event = status == "queued" or (event == JobEvent.EXPIRED and status == "cancelled")
+            self._jobs.inc((job.queue, job.kind, event if by_event else status))
             self._counted += 1
             if event == JobEvent.FAILED and status == "queued":
                 # `show_zeros` created this series only for the handler's own queue, and the job may be in another.

@@ -148,6 +148,18 @@ def test_a_poem_is_read_while_it_is_written(terminals: Terminals) -> None:
     assert read.stdout.splitlines() == ["Roses ", "Roses are ", *["Roses are red."] * 3], read.stderr
 
 
+def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals) -> None:
+    page = blocks("endings.md", terminals.place)
+    enqueue, cancel = page["commands"].splitlines()
+    terminals.start(words(page["service"]))
+    terminals.command(enqueue)
+    db.wait_for("select waits_for from supervisor.jobs", "signal", 20)
+    terminals.command(cancel)
+    wait_until(lambda: db.statuses() == {"cancelled": 1, "done": 1}, 20, "the follow-up is done")
+    printed = [line for line in terminals.log.read_text().splitlines() if line.startswith(("order ", "re"))]
+    assert printed == ["order 7 has ended: operator", "refunded payment-7", "released box-7"]
+
+
 def test_a_reminder_beside_a_wait(db, tmp_path):
     blocks("durable.md", tmp_path)
     script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]

@@ -41,7 +41,7 @@ def _at_most(limit: int, claims: Sequence[Claim]) -> Cases:
 class Checker:
     """The rules. Times are those of one machine, so the producer's clock is the database's."""
 
-    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique")
+    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique", "follow_ups")
 
     def __init__(self, asked: Sequence[Asked], commands: Mapping[str, Mapping[int, float]], ledger: Ledger) -> None:
         self._asked, self._ledger = asked, ledger
@@ -80,6 +80,7 @@ class Checker:
                 None: act not in ("fail", "cancel"),
                 "operator": end.job in self._cancelled,
                 "expired": one.option("start_within") is not None,
+                "deadline": one.option("finish_within") is not None,
                 "parent": (bool(one.option("after")) and one.option("after_failed") == "cancel")
                 or (
                     one.option("after_failed") != "run"
@@ -147,6 +148,10 @@ class Checker:
                 if one.option("start_within") and self._ends[job].status == "done":
                     latest = max(due, one.answered_at + delay) + one.option("start_within")
                     yield _unless(first.began - first.took <= latest, first, "came after its deadline:", one)
+                if one.option("finish_within") and self._ends[job].status == "done":
+                    last = self._claims[job][-1]
+                    latest = max(due, one.answered_at + delay) + one.option("finish_within")
+                    yield _unless(last.began - last.took <= latest, last, "ran after its deadline:", one)
 
     def parents(self) -> Cases:
         """A job is claimed only after its parents have ended, and are done unless it says otherwise."""
@@ -167,6 +172,13 @@ class Checker:
                 yield _unless(
                     freed or second.answered_at - first.at >= first.option("unique_for"), second, "beside", first
                 )
+
+    def follow_ups(self) -> Cases:
+        """A job whose handler declares one has one follow-up if it has ended badly, and else none."""
+        followed = Counter(end.follows for end in self._ledger.ends)
+        for job, one in self._simple.items():
+            wanted = self._ends[job].status != "done" and one.option("when_dead") is not None
+            yield _unless(followed[job] == wanted, self._ends[job], f"has {followed[job]} follow-ups:", one)
 
     def _claimed(self) -> list[tuple[Claim, Asked]]:
         return [(claim, self._asked[claim.n]) for claim in self._ledger.claims if claim.n is not None]

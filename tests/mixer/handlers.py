@@ -8,15 +8,22 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from supervisor import Backoff, Batch, Cancel, Job, Retry, Snooze, Unavailable, handler
+from supervisor import Backoff, Batch, Cancel, Ended, Job, Retry, Snooze, Unavailable, handler
 from supervisor.errors import MessageTimeout, SignalTimeout
 
 RELEASE: Final = "MIXER_RELEASE"
 NEEDS: Final = ("api:0", "api:1", "api:2")
 TIMEOUT_S: Final = 1.0
 
+
+@handler("mix.follow_up")
+async def follow_up(job: Job, ended: Ended) -> None:
+    for step in reversed(ended.steps):
+        await job.undo(step, asyncio.sleep, 0.01)
+
+
 DECLARED: Final[dict[str, dict[str, Any]]] = {
-    "mix.plain": {},
+    "mix.plain": {"when_dead": follow_up},
     "mix.thread": {"aliases": ("mix.former",), "result_for": 5, "max_result_bytes": 100, "kill_after": 20},
     "mix.ordered": {"ordering_key": "o:{account}", "fair_key": "t:{tenant}", "on_dead": "hold", "max_attempts": 3},
     "mix.limited": {
@@ -27,8 +34,8 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
-    "mix.batch": {"batch": 5, "tags": ("mixed", "batch")},
-    "mix.steps": {"tags": ("steps",)},
+    "mix.batch": {"batch": 5, "tags": ("mixed", "batch"), "when_dead": follow_up},
+    "mix.steps": {"tags": ("steps",), "when_dead": follow_up, "finish_within": 3600},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
 }  # fmt: skip
@@ -113,7 +120,7 @@ async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until:
         job.stream().write(account)
         await asyncio.sleep(0.01)
 
-    await job.step("first", first)
+    await job.step("first", first, timeout=60)
     if account % 3 == 0:
         await job.sleep("nap", 0.3)
         with suppress(MessageTimeout):

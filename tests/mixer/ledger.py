@@ -15,10 +15,12 @@ create table mixer_claim (
     ordering_key text, concurrency_key text, rate_key text, fair_key text, started_at timestamptz,
     primary key (job_id, claims));
 grant all on mixer_written to public;
+create function mixer_n(headers jsonb) returns int language sql
+    as $$ select (headers ->> 'n')::int where not headers ? 'supervisor-follows' $$;
 create function mixer_note() returns trigger language plpgsql security definer as $$ begin
     if old.lease is null then
         insert into public.mixer_claim
-        select new.id, new.claims, (new.headers ->> 'n')::int, clock_timestamp(), null, new.queue, new.unique_key,
+        select new.id, new.claims, public.mixer_n(new.headers), clock_timestamp(), null, new.queue, new.unique_key,
                g.ordering_key, g.concurrency_key, g.rate_key, new.fair_key, new.started_at
           from (select) one left join supervisor.gated g on g.job_id = new.id;
     else
@@ -73,6 +75,8 @@ class End(NamedTuple):
     written: int = 0
     error: str | None = None
     tags: list[str] | None = None
+    follows: int | None = None
+    """The job whose follow-up it is."""
 
 
 @dataclass
@@ -89,8 +93,9 @@ def read(db: Database) -> Ledger:
         " extract(epoch from began - started_at)::float8 from mixer_claim order by began"
     )
     ends = db.rows(
-        "select id, (headers ->> 'n')::int, status, reason, extract(epoch from finished_at)::float8, attempts,"
-        " max_attempts, coalesce(w.count, 0), left(last_error, 200), tags from ("
+        "select id, mixer_n(headers), status, reason, extract(epoch from finished_at)::float8, attempts,"
+        " max_attempts, coalesce(w.count, 0), left(last_error, 200), tags,"
+        " (headers ->> 'supervisor-follows')::bigint from ("
         "   select id, status, reason, finished_at, attempts, max_attempts, last_error, headers, tags"
         "     from supervisor.jobs"
         "   union all select r.* from mixer_removed r join supervisor.deleted_job using (id)) j"

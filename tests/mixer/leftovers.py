@@ -19,7 +19,8 @@ WITH_PARTS: Final = ("stream_event",)
 """These are pruned with the rows of stream_part."""
 NOT_OF_JOBS: Final = (
     "history", "history_default", "jobs", "tally", "run_stats", "session", "look", "lane", "parent", "waiting", "queue",
-    "place", "pace", "schedule", "schedule_version", "handler", "handler_version", "rebuild", "migration", "relay",
+    "place", "pace", "schedule", "schedule_version", "handler", "follow_up",
+    "handler_version", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
     "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job",
 )  # fmt: skip

@@ -36,6 +36,7 @@ GROUPS: Final[list[Callable[[random.Random, list[int]], Options]]] = [
     lambda rng, _: {"max_attempts": rng.randint(1, 3), "max_crashes": rng.randint(0, 2)},
     lambda rng, _: {"timeout": TIMEOUT_S},
     lambda rng, _: {"start_within": rng.choice([0.2, 2, 3600])},
+    lambda rng, _: {"finish_within": rng.choice([0.2, 2, 3600])},
     lambda rng, _: {"on_conflict": rng.choice(["replace", "replace", "raise"])},
     lambda rng, _: rng.choice([
         {"unique_key": "u:{account}:{tenant}"},

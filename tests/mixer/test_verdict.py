@@ -14,7 +14,7 @@ ORDER = {"ordering_key": "o"}
 RATE = {"rate_key": "r", "rate_limit": 1, "rate_period": 10, "rate_cost": 1}
 
 
-def broken(options: dict[str, Any], second: tuple[float, float], kind: str = "mix.plain", **end: Any) -> set[str]:
+def broken(options: dict[str, Any], second: tuple[float, float], kind: str = "mix.needy", **end: Any) -> set[str]:
     """The rules that two jobs break. The first runs from 10 to 11 and ends as *end* says."""
     payload = {"account": 1, "act": "cancel" if end.get("status") == "dead" else "ok"}
     asked = [
@@ -38,6 +38,7 @@ def broken(options: dict[str, Any], second: tuple[float, float], kind: str = "mi
         ("rates", RATE, (19, 20)),
         ("times", {"in_": 1.5}, (9, 9.5)),
         ("times", {"start_within": 15}, (30, 31)),
+        ("times", {"finish_within": 15}, (30, 31)),
         ("parents", {"after": [1]}, (10.5, 12)),
     ],
 )
@@ -52,6 +53,8 @@ def test_wrong_keys_and_ends() -> None:
     assert broken({}, later, kind="mix.once") == {"unique"}
     assert broken({**ORDER, "on_dead": "hold"}, later, status="dead", reason="cancel") == {"order"}
     assert broken({"after": [1]}, later, status="dead", reason="cancel") == {"parents"}
+    assert broken({}, later, kind="mix.plain", status="dead", reason="cancel") == {"follow_ups"}
+    assert broken({}, later, follows=2) == {"follow_ups"}
     for end in ({"job": 3}, {"written": 1}, {"attempts": 2}, {"status": "cancelled", "reason": "operator"}):
         assert broken({}, later, **end) == {"ends"}
 

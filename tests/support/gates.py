@@ -21,6 +21,7 @@ class Looked(NamedTuple):
     read_ms: float | None
     expired: list[list[str]] | None
     needs: dict[str, int | None] | None = None
+    overdue: list[list[str]] | None = None
 
 
 def gated(

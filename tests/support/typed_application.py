@@ -14,8 +14,10 @@ from supervisor import (
     Cancel,
     Chunk,
     Cron,
+    Ended,
     Enqueued,
     EnqueuedBatch,
+    FinishedStep,
     Forecast,
     Found,
     Handler,
@@ -231,6 +233,17 @@ async def tests(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_enqueued(sync, send, {"user_id": 7}, count=1)
     assert_type(drain(sync), list[Ran])
     assert_type(await drain(aio, ahead=60), list[Ran])
+
+
+@handler("order.undo")
+async def undo(job: Job, ended: Ended) -> None:
+    for step in reversed(ended.steps):
+        assert_type(step, FinishedStep)
+        await job.undo(step, print, step.value, timeout=5)
+
+
+@handler("order.limited", when_dead=undo, finish_within=60)
+def limited(order_id: int) -> None: ...
 
 
 def start_a_server() -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
-_TIMES: Final = ("_at", "until", "start_by")
+_TIMES: Final = ("_at", "until", "start_by", "finish_by")
 _TEXTS: Final = ("payload", "headers", "result")
 
 

@@ -19,6 +19,7 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        waits_for, ordering_key, concurrency_key, rate_key {added_columns}, progress, progress_note, progress_at,
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
+       (select j.finish_by from {schema}.job j where j.id = %(id)s::bigint) as finish_by,
        (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting
   from {schema}.jobs
   left join {schema}.result r on r.job_id = id and r.expires_at > now()

@@ -337,6 +337,7 @@ class Passed(NamedTuple):
         expired: The queue and kind of each job that was cancelled because it had not started in time.
         needs: What jobs lack: each need with the time when it was closed (epoch microseconds). None as a value: jobs
             that need it may run.
+        overdue: The same as *expired*, for jobs that are dead because they were not done in time.
     """
 
     looked: int
@@ -345,6 +346,7 @@ class Passed(NamedTuple):
     read_ms: float | None
     expired: list[list[str]] | None = None
     needs: dict[str, int | None] | None = None
+    overdue: list[list[str]] | None = None
 
 
 async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> Passed:

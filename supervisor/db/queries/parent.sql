@@ -157,7 +157,8 @@ select id, claims, kill_in_s from {schema}.cancels_of(%(ids)s::bigint[], %(claim
 -- pass_gates: let jobs pass their gates if they no longer have to wait. See functions/046_notes.sql.
 --
 -- Params   since: read notes from this time on, in epoch seconds. most: the most notes to handle.
-select looked, let_in, next_s, read_ms, expired, needs from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
+select looked, let_in, next_s, read_ms, expired, needs, overdue
+  from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
 
 
 -- try_tend: try to become the one supervisor that sweeps, until this transaction ends. Never waits.

@@ -50,7 +50,7 @@ select distinct j.queue, j.priority
 # A job that is due before its waits end is due for a retry: another branch has failed.
 _FORWARD: Final = """
 update {schema}.job j
-   set run_at = clock_timestamp()
+   set run_at = clock_timestamp(), finish_by = j.finish_by - (j.run_at - clock_timestamp())
  where j.lease is null and j.run_at > clock_timestamp()
    and j.run_at <= clock_timestamp() + make_interval(secs => %s::float8)
    and (%s::text is null or j.queue = %s::text)
@@ -93,10 +93,12 @@ update {schema}.gate_note n
 """
 
 _NEXT_WAIT: Final = """
-select extract(epoch from min(s.until) - clock_timestamp())::float8
+select extract(epoch from min(e.at) - clock_timestamp())::float8
   from {schema}.step s
   join {schema}.job j on j.id = s.job_id
- where s.state in ('waiting', 'begun') and s.until > clock_timestamp() and s.until < {schema}.parked_at()
+ cross join lateral (
+       values (s.until), (case when s.state = 'waiting' or s.until is not null then j.finish_by end)) as e (at)
+ where s.state in ('waiting', 'begun') and e.at > clock_timestamp() and e.at < {schema}.parked_at()
    and (%s::text is null or j.queue = %s::text)
 """
 
@@ -118,6 +120,17 @@ update {schema}.job j
    set run_at = due.at
   from due
  where j.id = due.job_id and due.earlier is null
+"""
+
+_DEADLINES_LATER: Final = """
+with moved as (
+    update {schema}.job j
+       set finish_by = j.finish_by - make_interval(secs => %s::float8)
+     where j.finish_by is not null and j.lease is null and (%s::text is null or j.queue = %s::text)
+       and exists (select from {schema}.step s
+                    where s.job_id = j.id and (s.state = 'waiting' or s.state = 'begun' and s.until is not null))
+    returning j.id, j.finish_by)
+insert into {schema}.gate_note (at, gate, key) select m.finish_by, {start_gate}, m.id from moved m
 """
 
 _LET_IN: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
@@ -170,7 +183,7 @@ def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[N
 
 
 def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
-    """Seconds until the next wait in a step ends. None if no such wait has a known end."""
+    """Seconds until the next wait in a step ends, also by its job's deadline. None if no such wait has a known end."""
     rows = yield from send(schema, _NEXT_WAIT, queue, queue)
     seconds: float | None = rows[0][0]
     return seconds
@@ -185,6 +198,7 @@ def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float
     if passed is None or passed > seconds:
         return 0.0
     yield from send(schema, _LATER, passed, queue, queue)
+    yield from send(schema, _DEADLINES_LATER, passed, queue, queue)
     return passed
 
 

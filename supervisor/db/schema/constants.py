@@ -8,7 +8,16 @@ from typing import Final, NamedTuple
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
-from supervisor.model.steps import MAX_MESSAGES, MAX_STEP_BYTES, PARENT_HEADER, ROUND_HEADER
+from supervisor.model.steps import (
+    FOLLOW_UP_HEADER,
+    FOLLOWS_HEADER,
+    MAX_ENDED_BYTES,
+    MAX_MESSAGES,
+    MAX_STEP_BYTES,
+    PARENT_HEADER,
+    ROUND_HEADER,
+    UNDONE_HEADER,
+)
 from supervisor.model.streams import KEPT_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 
@@ -22,8 +31,8 @@ ENDED: Final = {"cancelled": 8, "dead": 9}
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
 OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
-"""`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started by now; a need must be
-checked; a job with a fair_key is due, and needs a place in its lane."""
+"""`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started or ended by now; a
+need must be checked; a job with a fair_key is due, and needs a place in its lane."""
 
 NEED_HEADER: Final = "supervisor-need:"
 """This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
@@ -99,6 +108,10 @@ PLACEHOLDERS: Final = {
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
+    "follows_header": f"'{FOLLOWS_HEADER}'",
+    "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
+    "undone_header": f"'{UNDONE_HEADER}'",
+    "max_ended_bytes": str(MAX_ENDED_BYTES),
     "wanted_header": f"'{WANTED_HEADER}'",
     "timer_step": f"'{TIMER_STEP}'",
 }

@@ -24,7 +24,7 @@ _FIRST: Final = (
     "id", "run_at", "started_at", "created_at", "claims", "attempts", "max_attempts", "crashes", "max_crashes",
     "priority", "queue", "kind", "unique_key", "timeout", "payload", "headers", "last_error", "errors",
 )  # fmt: skip
-ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags")
+ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags", "finish_within")
 """Columns that were added after release 0.1.0. Append new ones at the end."""
 AS_STORED: Final[Mapping[str, str]] = {
     # This sorts the texts and keeps each once. A subquery would be prepared for jobs without tags too.

@@ -104,8 +104,9 @@ class Gatekeeper:
         self.on_needs(passed.needs or {})
         if passed.let_in:
             self.on_admitted()
-        for queue, kind in passed.expired or ():
-            metrics().jobs.labels(bounded_label("queue", queue), bounded_label("kind", kind), "expired").inc()
+        for outcome, ended in (("expired", passed.expired), ("dead", passed.overdue)):
+            for queue, kind in ended or ():
+                metrics().jobs.labels(bounded_label("queue", queue), bounded_label("kind", kind), outcome).inc()
         if passed.looked < 0 or passed.read_ms is None:
             self._since = min(self._since, since)
             self._wait_s = _FOUND_S

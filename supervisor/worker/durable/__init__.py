@@ -21,6 +21,7 @@ Only then does anything new begin.
     unawaited.py, skipped_block.py, block_exits.py   mistakes in a handler that would otherwise go unnoticed
     streams.py                     what steps write for clients that read along
     store.py                       the database
+    undoing.py                     a step that takes back one of another job
     children.py, children_store.py   gathered jobs
     forms.py, losses.py, stored_errors.py   values and errors as JSON
 """

@@ -79,6 +79,8 @@ class Call:
     only_asks = False
     """Whether its function has no effect if it fails."""
     max_bytes = MAX_STEP_BYTES
+    limit_at = math.inf
+    """When the present try of its function has used up its time (monotonic)."""
     taken_up = False
     """Whether this run has begun to try it."""
     this_try: object = None

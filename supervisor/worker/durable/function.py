@@ -16,14 +16,14 @@ import asyncio
 import contextvars
 import inspect
 import time
-from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.adapters import step_writes
-from supervisor.errors import InvalidStep
+from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Returned, Unstorable
@@ -31,6 +31,7 @@ from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
+from supervisor.worker.durable.branches import here
 from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
 from supervisor.worker.durable.rest import awaits_thread
@@ -56,6 +57,7 @@ class StepFunction:
     find: Callable[..., Any] | None
     attempts: int
     backoff: Backoff | BackoffFunction | None
+    timeout_s: float | None = None
     outlives: bool = False
     """Whether the step was cancelled, and its function goes on."""
 
@@ -194,9 +196,9 @@ class Invocation(NamedTuple):
         outer = inside_step.set(call)
         try:
             of_django = {block[0] for block in atomic_blocks() if block not in offers.outer_blocks}
-            with offers.traces.step(self.what, call.name, call.stored.number), self._guard(of_django):
+            with offers.traces.step(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
                 value = self.function(*self.of.args)
-                return offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value
+                return offers.steps.await_for_thread(self._in_time(value)) if inspect.isawaitable(value) else value
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
@@ -209,7 +211,11 @@ class Invocation(NamedTuple):
             with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number), self._guard(()):
                 if call.in_series and not call.only_asks and _is_async(function):
                     return await self._in_task()
-                return await (function(*self.of.args) if _is_async(function) else self._in_executor())
+                if self.of.timeout_s is None:
+                    return await (function(*self.of.args) if _is_async(function) else self._in_executor())
+                with self._limit():
+                    work = self._in_time(function(*self.of.args)) if _is_async(function) else self._in_executor()
+                    return await work
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
@@ -220,6 +226,37 @@ class Invocation(NamedTuple):
         if run.ends_on is None and not of_django:
             return _NO_BLOCK
         return step_writes.refused(run.job.kind, self.of.call.label, run.ends_on, of_django)
+
+    def _limit(self) -> AbstractContextManager[None]:
+        return _NO_BLOCK if self.of.timeout_s is None else self._limited(self.of.timeout_s)
+
+    @contextmanager
+    def _limited(self, seconds: float) -> Iterator[None]:
+        """The try has *seconds*. Nothing interrupts a plain function, so its value counts however late it comes."""
+        call, run = self.of.call, self.of.steps.run
+        call.limit_at = time.monotonic() + seconds
+        try:
+            with self.of.steps.offers.step_limits.until(run, call.limit_at):
+                yield
+        except asyncio.CancelledError as stopped:
+            task = here()
+            by_others = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
+            if by_others or not is_out_of_time():
+                raise
+            raise StepTimeout(call.label, seconds) from stopped  # by job.raise_if_cancelled()
+
+    async def _in_time(self, work: Awaitable[Any]) -> Any:
+        """Await *work*, and cancel it when the time of the try is used up."""
+        if (seconds := self.of.timeout_s) is None:
+            return await work
+        limit = asyncio.timeout(self.of.call.limit_at - time.monotonic())
+        try:
+            async with limit:
+                return await work
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            raise StepTimeout(self.of.call.label, seconds) from error.__cause__ or error.__context__
 
     async def _in_task(self) -> Any:
         """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
@@ -240,7 +277,7 @@ class Invocation(NamedTuple):
         except asyncio.CancelledError:
             self._outlives(work)
             raise
-        return await value if inspect.isawaitable(value) else value
+        return await self._in_time(value) if inspect.isawaitable(value) else value
 
     def _unless_ended(self) -> Any:
         """Call it, unless its step was cancelled while it waited for a thread."""
@@ -270,6 +307,12 @@ class Invocation(NamedTuple):
             self.of.returned(value, self.began)
         conductor.notes.add(self.of.call)
         conductor.poke()
+
+
+def is_out_of_time() -> bool:
+    """Whether the caller is in the function of a step whose `timeout` has passed."""
+    step = inside_step.get()
+    return isinstance(step, Call) and time.monotonic() >= step.limit_at
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

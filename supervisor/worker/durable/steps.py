@@ -29,11 +29,21 @@ from supervisor.errors import InvalidJob, InvalidStep, MessageTimeout, SignalTim
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
 from supervisor.model.new_job import MAX_TRIES, NewJob
+from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
 from supervisor.model.return_values import Unstorable
-from supervisor.model.steps import MAX_SIGNALS, MAX_STEP_NAME_BYTES, Afresh, Signal, Waiting, inside_step, round_of
+from supervisor.model.steps import (
+    MAX_SIGNALS,
+    MAX_STEP_NAME_BYTES,
+    Afresh,
+    Signal,
+    Waiting,
+    inside_step,
+    round_of,
+    undone_by,
+)
 from supervisor.runtime.log import get_logger
-from supervisor.worker.durable import children, stored_errors
+from supervisor.worker.durable import children, stored_errors, undoing
 from supervisor.worker.durable.branches import STRANGER, Branch, Tree, here, running
 from supervisor.worker.durable.call import BRANCH_END, TIMER, Call, Procedure, label_of
 from supervisor.worker.durable.conductor import Conductor
@@ -48,6 +58,7 @@ from supervisor.worker.durable.unawaited import Unawaited
 from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
+    from supervisor.model.ended import FinishedStep
     from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
 
@@ -91,6 +102,7 @@ class WorkerSteps:
         attempts: int,
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
+        timeout: Seconds | None,
     ) -> Any:
         """Run *function* once, or give what came of it in an earlier run."""
         if not callable(function):  # a coroutine, as of step("charge", charge(order))
@@ -101,10 +113,16 @@ class WorkerSteps:
             form = form_of(function)
         except Unstorable as error:
             self.refuse(name, str(error))
+        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, "step", args, function)
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
-        return self._drive(call, StepFunction(self, call, form, function, args, find, attempts, backoff).procedure())
+        tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
+        return self._drive(call, tries.procedure())
+
+    def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any:
+        """Take back a step of the job that this one follows."""
+        return undoing.undo(self, finished, as_step)
 
     def transaction(self, name: str) -> WorkerStepTransaction:
         """A transaction whose writes commit together with the step."""
@@ -218,6 +236,8 @@ class WorkerSteps:
         job = self.run.job
         round_ = round_of(job.headers)
         where = f"round {round_}{branch} " if round_ or branch else ""
+        if (follow_up := undone_by(job.headers, name)) is not None:
+            where += f"undone by {follow_up} "
         return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {name} {turn}"))
 
     # ---- the end of the job in a transaction of the handler

@@ -110,6 +110,8 @@ class _Generator:
             other_colour=self.chance(0.25),
             bound=self.rng.choice(["lambda", "partial"]) if self.chance(0.12) else None,
             hidden=self.chance(0.2),
+            limited=not self.previous and self.chance(0.15),
+            undoes=not self.previous and self.chance(0.05),
             clock=name is None and place.times == 1 and self.chance(0.15),
         )
 

@@ -149,11 +149,14 @@ class _Job:
     def step_key(self, name):
         return None
 
-    async def step(self, name, function, *arguments, find=None, attempts=1, backoff=None):
+    async def step(self, name, function, *arguments, find=None, attempts=1, backoff=None, timeout=None):
         for _ in range(attempts - 1):
             with suppress(Boom):
                 return await _called(function, arguments)
         return await _called(function, arguments)
+
+    def undo(self, finished, *arguments, **options):
+        return self.step(finished.name, *arguments, **options)
 
     def step_transaction(self, name):
         return _Transaction(self.rows)

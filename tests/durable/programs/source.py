@@ -118,6 +118,10 @@ class _Writer:
             words.append(f"find={bound('w.find')}, **FIND_AFTER")
         if node["attempts"]:
             words.append(f"attempts={node['attempts']}, backoff={'PAUSE' if node['pauses'] else 'AT_ONCE'}")
+        if node["limited"]:
+            words.append("timeout=LONG")
+        if node["undoes"] and node["guard"] in (None, "find"):
+            return f"job.undo(w.finished({name}), {', '.join(words[1:])})"
         return f"job.step({', '.join(words)})"
 
     def step_(self, node, at, fails=None):

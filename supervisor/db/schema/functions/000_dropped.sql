@@ -36,7 +36,7 @@ drop function if exists
 do $do$
 begin
     if exists (select from pg_catalog.pg_proc
-                where pronamespace = {schema_literal}::regnamespace and proname = 'pass_notes' and 'expired' <> all (proargnames)) then
+                where pronamespace = {schema_literal}::regnamespace and proname = 'pass_notes' and 'overdue' <> all (proargnames)) then
         drop function {schema}.pass_gates(timestamptz, integer), {schema}.pass_notes(timestamptz, integer);
     end if;
 end

@@ -3,7 +3,8 @@
 -- declare_kinds: a supervisor declares the kinds for which it has handlers, and learns which kinds only others have.
 --
 -- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them,
---          and under `arguments` those that its keys name (filled_key).
+--          and under `arguments` those that its keys name (filled_key). `when_dead` (062_follow_ups.sql) and `kill_after`
+--          (048_finish_by.sql) are no options of its jobs.
 --          Former names of handlers are included. ttl_s: for how many seconds this is valid unless it is repeated.
 -- Rule     Two sets of handlers may declare a kind differently. Then the set that appeared last applies, until its last
 --          supervisor has stopped. A set that was away for 15 minutes counts as new. So during a deploy the old release
@@ -13,12 +14,13 @@
 -- Sends    one notification if the set is new. Then every supervisor asks again at once. For older releases the
 --          notification cancels job 0, which does not exist.
 -- Locks    one row of handler_version. If another session is changing `handler` at this moment, this call leaves the
---          change to it, or to the next call.
+--          change to it, or to the next call. Only a new set waits for it.
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
 language plpgsql as $fn$
 declare
     v_now    timestamptz := clock_timestamp();
     v_memory constant interval := '15 minutes';
+    v_follow_ups jsonb;
 begin
     is_new := not exists (select from {schema}.handler_version v where v.digest = md5(p_kinds::text) and v.expires_at > v_now);
     if is_new then
@@ -29,19 +31,25 @@ begin
         on conflict (digest) do update
        set first_seen = case when v.expires_at < v_now - v_memory then v_now else v.first_seen end,
            expires_at = greatest(v.expires_at, excluded.expires_at);
+    if is_new then  -- its workers claim after this call, and a job that they bury has to get its follow-up
+        perform pg_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0));
+    end if;
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0)) then
         delete from {schema}.handler_version v where v.expires_at < v_now - v_memory;
         with counts as materialized (
-            select distinct on (k.kind) k.kind, k.options
+            select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after}'::text[] as options, k.options -> 'when_dead' as when_dead
               from {schema}.handler_version v
              cross join lateral jsonb_each(v.kinds) as k (kind, options)
              where v.expires_at > v_now
              order by k.kind, v.first_seen desc, v.digest),
         plain as (
-            delete from {schema}.handler h using counts c where c.kind = h.kind and c.options = '{}')
-        insert into {schema}.handler as h (kind, options)
-        select c.kind, c.options from counts c where c.options <> '{}'
-            on conflict (kind) do update set options = excluded.options where h.options <> excluded.options;
+            delete from {schema}.handler h using counts c where c.kind = h.kind and c.options = '{}'),
+        declared as (
+            insert into {schema}.handler as h (kind, options)
+            select c.kind, c.options from counts c where c.options <> '{}'
+                on conflict (kind) do update set options = excluded.options where h.options <> excluded.options)
+        select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from counts c;
+        perform {schema}.declare_follow_ups(v_follow_ups);
     end if;
     others := array(select k from unnest({schema}.running_kinds()) k where not p_kinds ? k);
 end

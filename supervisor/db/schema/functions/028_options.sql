@@ -107,6 +107,7 @@ language sql stable as $fn$
         when p_unique_for_s is null and not p_unique_states <@ array['queued', 'running']
             then 'unique_for is not given, and unique_states has one that ends never'
         when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
+        when p_finish_within_s <= 0 or p_finish_within_s > 316224000 then 'finish_within must be above 0 and at most 3660 days'
         when p_tags is null then null
         when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
         when strpos(array_to_string(p_tags, ''), ',') > 0

@@ -168,7 +168,7 @@ begin
             update {schema}.job j
                set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
                    max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
-                   attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null,
+                   attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null, finish_by = null,
                    ({kept_names}) = row({p.kept_stored}), gated = nullif(p_gated, false),
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
                    unique_key = case when v_row_holds then p.unique_key end

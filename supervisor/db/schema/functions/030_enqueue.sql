@@ -23,6 +23,7 @@
 --          after: ids of jobs that must be done first. after_failed: what happens if one of them is dead or cancelled:
 --          hold (wait for its retry), cancel, run.
 --          start_within: if the job has not started so long after it was due, it is cancelled as expired.
+--          finish_within: if it is not done so long after it was due, it is stopped, and is dead.
 -- Returns  one row: the id of the new job or of the job that has the unique_key, and whether a job was created.
 -- Locks    If another open transaction has just used the unique_key, this waits for its end, which decides whether a
 --          job is created here. No other key is locked. A replacement that has parents waits for others like it.
@@ -159,6 +160,9 @@ begin
         elsif v_replaced and not v_gated and p_id is null then
             perform {schema}.wake(p.queue, array[p.priority::smallint], p.run_at);
         end if;
+    end if;
+    if p.finish_within is not null then
+        perform {schema}.limit_finish(array[id]);
     end if;
     if p.start_within is not null then
         perform {schema}.limit_start(array[id], array[p.start_within]);

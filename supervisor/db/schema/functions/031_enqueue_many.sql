@@ -145,7 +145,7 @@ $fn$;
 -- enqueue_many: add many jobs in one statement. The result is the same as if enqueue was called for each.
 --
 -- Params   jobs: a JSON array of objects with the names of enqueue's parameters. run_at is ISO text; delay, timeout,
---          rate_period, unique_for and start_within are seconds; after is an array of ids.
+--          rate_period, unique_for, start_within and finish_within are seconds; after is an array of ids.
 --          Jobs that differ only in payloads and keys are read much faster as {"like": one such object, "each":
 --          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`.
 -- Returns  one row per job: ord (from 1), id, created.
@@ -281,7 +281,7 @@ begin
     select count(*) * max(k.times) as jobs, count(e.job ->> 'unique_key') * max(k.times) as keyed,
            bool_and(e.job -> 'unique_states' is null or e.job -> 'unique_states' @> '["queued", "running"]') as keys_in_rows,
            bool_or(v_more and {schema}.names_gate(e.job)) as gates, bool_or(v_more and e.job ? 'fair_key') as turns,
-           bool_or(v_more and e.job ? 'start_within') as limits
+           bool_or(v_more and e.job ?| '{start_within,finish_within}') as limits
       into v_has
       from jsonb_array_elements(enqueue_many.jobs) as e (job),
            (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
@@ -338,6 +338,7 @@ begin
         perform {schema}.add_gated_many(v_gates, v_children, v_parents, v_failed);
     end if;
     if v_has.limits then
+        perform {schema}.limit_finish(v_ids);  -- an id that has got no row is passed over
         perform {schema}.limit_start(array_agg(v_ids[n.ord]), array_agg(n.start_within))
            from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
           where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])

@@ -38,10 +38,11 @@ $fn$;
 --          rows, which an old snapshot may keep. p_most: the most notes to take.
 -- Returns  looked: how many notes were taken. let_in: how many jobs were admitted. next_s: seconds until the next note;
 --          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
---          cancelled because it had not started in time (048_start_by.sql); null: there is none.
+--          cancelled because it had not started in time (048_start_by.sql); null: there is none. overdue: the same for
+--          jobs that are dead because of their deadline (048_finish_by.sql).
 -- Locks    keys are only tried, and locked rows are skipped.
 create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
-returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb)
+returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, overdue jsonb)
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
@@ -117,6 +118,8 @@ begin
     if {start_gate} = any (v_gates) then
         expired := {schema}.expire_jobs(array(
             select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate} order by 1));
+        overdue := {schema}.end_overdue(array(
+            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate}));
     end if;
     perform {schema}.tell_let_in(v_in);
     let_in := cardinality(v_in);
@@ -134,14 +137,15 @@ $fn$;
 --
 -- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: what jobs lack (known_needs).
 create or replace function {schema}.pass_gates(p_from timestamptz, p_most integer)
-returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb)
+returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb, overdue jsonb)
 language plpgsql as $fn$
 begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {schema_literal}, 0)) then
         perform {schema}.recall_needs();
-        return query select n.*, {schema}.known_needs() from {schema}.pass_notes(p_from, p_most) n;
+        return query select n.looked, n.let_in, n.next_s, n.read_ms, n.expired, {schema}.known_needs(), n.overdue
+                       from {schema}.pass_notes(p_from, p_most) n;
     else
-        return query select -1, 0, null::float8, null::float8, null::jsonb, {schema}.known_needs();
+        return query select -1, 0, null::float8, null::float8, null::jsonb, {schema}.known_needs(), null::jsonb;
     end if;
 end
 $fn$;

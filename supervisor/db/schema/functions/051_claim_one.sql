@@ -37,7 +37,7 @@ begin
                         for no key update skip locked)
     returning j.id, j.claims, j.kind, j.queue, j.priority, j.payload::text, j.headers::text, j.attempts::integer,
               j.max_attempts::integer, j.crashes::integer,
-              case when j.start_by < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at,
+              case when least(j.start_by, j.finish_by) < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at,
               j.ctid, v_now;
 end
 $fn$;

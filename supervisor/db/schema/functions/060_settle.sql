@@ -17,7 +17,7 @@ $fn$;
 --
 -- Only this function adds rows to dead_letter.
 -- Params   arrays of one length, with each job once. p_statuses: dead or cancelled. p_reasons: attempts, crashes,
---          payload, cancel, unknown_kind, no_key, operator, parent, expired. The caller has locked the rows.
+--          payload, cancel, unknown_kind, no_key, operator, parent, expired, deadline. The caller has locked the rows.
 --          p_attempts, p_crashes: the last counts. p_errors, p_entries: the last error, and its entry for noted. Where
 --          one of these four is null, the job keeps what it has.
 -- Gates    Their keys are freed, and jobs that wait for them are checked (046_gate.sql).
@@ -27,6 +27,7 @@ create or replace function {schema}.bury_jobs(
 language plpgsql {pinned_joins} as $fn$
 declare
     v_buried   bigint[];
+    v_ended    text[];    -- their kinds
     v_dead     bigint[];
     v_kinds    text[];    -- of the dead
     v_errors   text[];    -- of the dead
@@ -55,12 +56,13 @@ begin
                coalesce(case when g.run_at = {parked_at} then (select w.since from {schema}.need_job w where w.job_id = g.id) end, g.run_at),
                {g.buried_columns}
           from gone g)
-    select array_agg(g.id), array_agg(g.id) filter (where g.status = 'dead'), array_agg(g.kind) filter (where g.status = 'dead'),
+    select array_agg(g.id), array_agg(g.kind),
+           array_agg(g.id) filter (where g.status = 'dead'), array_agg(g.kind) filter (where g.status = 'dead'),
            array_agg(coalesce(g.last_error, g.reason)) filter (where g.status = 'dead'),
            array_agg(g.id) filter (where g.status <> 'dead' and g.last_error is not null),
            array_agg(g.id) filter (where g.run_at = {parked_at}),
            array_agg(g.id) filter (where g.gated), array_agg(g.status) filter (where g.gated)
-      into v_buried, v_dead, v_kinds, v_errors, v_cleared, v_parked, v_gated, v_statuses
+      into v_buried, v_ended, v_dead, v_kinds, v_errors, v_cleared, v_parked, v_gated, v_statuses
       from gone g;
     if v_parked is not null then
         delete from {schema}.need_job w where w.job_id = any (v_parked);
@@ -71,9 +73,13 @@ begin
     if v_cleared is not null then
         delete from {schema}.failed_job f where f.job_id = any (v_cleared);
     end if;
+    if exists (select from {schema}.follow_up f where f.kind = any (v_ended)) then
+        perform {schema}.follow_up_jobs(v_buried);
+    end if;
     if v_gated is not null then
         perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
-        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status) where b.status = 'cancelled';
+        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
+          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline';
     end if;
     if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
         perform {schema}.parents_ended(v_buried);
@@ -141,7 +147,9 @@ begin
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
                    m.event, m.reason, m.delay_s, m.base_s, m.cap_s,
-                   case when m.event = 'expired'
+                   o.overdue,
+                   case when o.overdue then left({schema}.overdue_error(j.finish_by, coalesce(m.error, j.last_error)), 10000)
+                        when m.event = 'expired'
                         then format('expired: it had to start by %s UTC', to_char(j.start_by at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
                         else left(m.error, 10000) end as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
@@ -150,7 +158,10 @@ begin
                    case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason) else false end as alone
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
-             cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j),
+             cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
+             -- The deadline has asked it to stop, or it is too late for that and not for start_by (048_finish_by.sql).
+             cross join lateral (select coalesce(j.cancel_at = j.finish_by, m.event = 'expired' and j.finish_by <= coalesce(j.start_by, 'infinity'))
+                                        as overdue) o),
         counted as (
             select x.*, case when x.alone then 'failed' else x.event end as ends,
                    case when x.alone or x.event in ('failed', 'dead') then x.attempts
@@ -170,7 +181,8 @@ begin
               from reported x offset 0),
         judged as materialized (
             select x.*,
-                   case when x.cancel_at is not null then 'operator'
+                   case when x.overdue then 'deadline'
+                        when x.cancel_at is not null then 'operator'
                         when x.ends = 'expired' then 'expired'
                         when x.ends = 'dead' then coalesce(x.reason, 'cancel')
                         when x.ends = 'failed' and x.attempts >= x.max_attempts then 'attempts'

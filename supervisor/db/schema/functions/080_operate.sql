@@ -4,6 +4,7 @@
 --          unique_key now, this is an error (23505), and no job is put back.
 -- Gates    The job has to pass its gates again, with its old id. If the job that holds its unique_key waits for this one,
 --          for its ordering_key or as its child, neither could ever run. Then this one comes back without the key.
+--          A job whose follow-up is still to come waits for it (062_follow_ups.sql).
 -- Rights   those of its owner. An operator needs only EXECUTE, and no right to change a table.
 create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -19,6 +20,7 @@ begin
               and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and g.ordering_hold
                                                           and g.ordering_key = w.ordering_key)
                    or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold')));
+    perform {schema}.await_follow_ups(p_ids);
     with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
@@ -39,6 +41,7 @@ begin
         perform {schema}.reopen_steps(v_gated);
         perform {schema}.enter_gates(v_gated);
     end if;
+    perform {schema}.limit_finish(v_back);
     return query select unnest(v_back);
 end
 $fn$;
@@ -187,6 +190,9 @@ begin
                errors = {schema}.noted(j.errors, jsonb_build_object(
                    'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
          where j.id = v_job.id;
+        if v_job.finish_by is not null and v_job.claims = 0 then  -- once it has begun, its deadline stays
+            perform {schema}.limit_finish(array[v_job.id]);
+        end if;
         if v_job.fair_key is not null then
             perform {schema}.take_turns(array[v_job.id]);
         end if;

@@ -96,9 +96,9 @@ begin
                         current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
     perform pg_advisory_xact_lock(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
-    select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or q.start_by is not null or q.fair_key is not null)
+    select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or num_nonnulls(q.start_by, q.finish_by) > 0 or q.fair_key is not null)
       into v_queued, v_noted
-      from (select j.id, j.gated, j.start_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
+      from (select j.id, j.gated, j.start_by, j.finish_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
              order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id for update) q;
     v_buried := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update);
     -- One statement reads all tables, because jobs that are not locked may move between them.

@@ -1,0 +1,37 @@
+"""Follow-ups of jobs that have ended badly (when_dead).
+
+Elsewhere: what the statements do (functions/062_follow_ups.sql).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.db.sending import array, send
+from supervisor.db.statements import render
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+_UNDECLARED: Final = """
+select array(select d.id from {schema}.dead_letter d
+              where d.kind = any (%s::text::text[]) and d.kind not in (select f.kind from {schema}.follow_up f))::text
+"""
+
+
+def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:
+    """The statement, and its parameters, by which the job *follow_up* says that it has undone a step of *job_id*."""
+    text = "select {schema}.step_undone(%s::bigint, %s::bigint, %s::text, %s::integer)"
+    return render(text, schema), [job_id, follow_up, name, number]
+
+
+def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Operation[None]:
+    """Declare the follow-up of each of *kinds*, or that it has none, as a service would have done before.
+
+    So jobs that a test has cancelled before its first drain get their follow-ups now.
+    """
+    [(ended,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
+    yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))
+    yield from send(schema, "select {schema}.follow_up_jobs(%s::text::bigint[])", ended)

@@ -1,0 +1,133 @@
+"""What the handler of `when_dead` learns about a job that has ended badly, and which handlers can be one.
+
+    @handler("order.undo")
+    async def undo(job: Job, ended: Ended) -> None: ...
+
+    @handler("order.fulfil", when_dead=undo)
+    async def fulfil(job: Job, order_id: int) -> None: ...
+
+The database writes the payload of the follow-up. It cannot decrypt, so it copies encrypted values as they are, and they
+are opened here.
+
+Elsewhere: adding the follow-up (db/schema/functions/062_follow_ups.sql); undoing a step (worker/durable/undoing.py).
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
+
+from supervisor.errors import InvalidHandler
+from supervisor.model.keys import with_braces
+from supervisor.model.outcome import Cancel
+from supervisor.model.steps import MAX_ENDED_BYTES
+from supervisor.runtime import encryption
+
+if TYPE_CHECKING:
+    from supervisor.model.declared_handler import Handler
+
+_MAY_LOSE_IT: Final = {
+    "unique_key": "another job could hold the key",
+    "start_within": "it could expire",
+    "ordering_key": "it could stand behind the job that waits for it",
+}
+
+
+class FinishedStep(BaseModel):
+    """A step or a `step_transaction` that a job has finished.
+
+    Attributes:
+        value: What it returned, as plain JSON.
+        number: Which use of its name it is, from 1.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    name: str
+    value: Any = None
+    number: int = 1
+
+    @property
+    def label(self) -> str:
+        """Its name as operators write it."""
+        return self.name if self.number == 1 else f"{self.name}#{self.number}"
+
+    @model_validator(mode="before")
+    @classmethod
+    def _read(cls, given: Any) -> Any:
+        if isinstance(given, dict) and "stored" in given:  # a JSON text, which keeps the order of keys, or encrypted
+            stored = given["stored"]
+            return {**given, "value": json.loads(stored) if isinstance(stored, str) else _opened(stored)}
+        return given
+
+
+class Ended(BaseModel):
+    """A job that is dead or cancelled, as it was at that moment.
+
+    Attributes:
+        reason: Why it has ended, as in the view `jobs`: attempts, crashes, deadline, expired, operator and others.
+        error: Its last error, if it had one.
+        payload: Its arguments by name, as plain JSON.
+        unfinished: The labels of the steps that it is known to have begun and not finished. They may have had effects.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    id: int
+    kind: str
+    status: Literal["dead", "cancelled"] = "dead"
+    reason: str = "attempts"
+    error: str | None = None
+    payload: dict[str, Any] = Field(default_factory=dict, repr=False)
+    kept_steps: list[FinishedStep] | None = Field(default_factory=list, alias="steps", repr=False)
+    unfinished: list[str] = Field(default_factory=list)
+
+    @property
+    def steps(self) -> list[FinishedStep]:
+        """The steps that it has finished, in the order in which they ended.
+
+        Raises:
+            Cancel: They were too large to be handed on. The follow-up is dead then.
+        """
+        if self.kept_steps is None:
+            raise Cancel(
+                f"the payload and the steps of job {self.id} had more than {MAX_ENDED_BYTES >> 20} MiB, so its steps "
+                f"were not handed on: read them with get_job(conn, {self.id})"
+            )
+        return self.kept_steps
+
+    @field_validator("payload", mode="before")
+    @classmethod
+    def _read(cls, given: Any) -> Any:
+        return _opened(given)
+
+
+def _opened(value: Any) -> Any:
+    if encryption.key_of(value) is None:
+        return value
+    return json.loads(encryption.open_(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))
+
+
+def follow_up_of(kind: str, follows: Handler[...]) -> dict[str, Any]:
+    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler."""
+
+    def refused(reason: str) -> InvalidHandler:
+        return InvalidHandler(kind, f"when_dead: {follows.kind!r} {reason}")
+
+    signature, options = follows.signature, {**follows.declared, **follows.settled}
+    types = {name: signature.model.model_fields[field].annotation for name, field in signature.fields.items()}
+    named = [name for name, annotation in types.items() if annotation is Ended]
+    if follows.batch is not None:
+        raise refused("is a batch handler: give one that takes a single `ended: Ended`")
+    if len(named) != 1:
+        raise refused("must have one parameter of the type Ended, as in `def undo(ended: Ended)`")
+    if others := sorted(signature.required - {*named}):
+        raise refused(f"needs {others[0]!r}, but gets only {named[0]!r}: read `{named[0]}.payload[{others[0]!r}]`")
+    for name, why in _MAY_LOSE_IT.items():
+        if name in options:
+            raise refused(f"has a {name}, so {why}: leave that out")
+    if options.pop("arguments", None) and (keys := with_braces(options)):
+        raise refused(f"names an argument in its {next(iter(keys))}, but gets none: give a fixed key")
+    return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}

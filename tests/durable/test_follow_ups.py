@@ -1,0 +1,264 @@
+"""when_dead: what a follow-up learns, what it may be, and what its undoing means for a retry."""
+
+import json
+from itertools import count
+
+import pytest
+from cryptography.fernet import Fernet
+
+from supervisor import (
+    Batch,
+    Cancel,
+    Ended,
+    FinishedStep,
+    Job,
+    cancel_jobs,
+    delete_jobs,
+    enqueue,
+    get_job,
+    handler,
+    retry_jobs,
+)
+from supervisor.errors import InvalidHandler
+from supervisor.runtime import encryption
+from supervisor.testing import run
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+_kinds = count()
+
+
+def declared(function, **options):
+    return handler(f"follows.{next(_kinds)}", **options)(function)
+
+
+@pytest.fixture
+def told(stage):
+    """A follow-up that keeps what it is told, with its job."""
+
+    def tell(job: Job, ended: Ended):
+        follows.got.append(ended)
+        follows.jobs.append(job)
+
+    follows = declared(tell, queue="later", max_attempts=7, tags=["undo"])
+    follows.got, follows.jobs = [], []
+    return follows
+
+
+@pytest.fixture
+def keys():
+    yield encryption.use
+    encryption.use(None)
+
+
+def shop(stage, *, plain=False, refund=None):
+    """An order that reserves, charges, tells and ships, and a follow-up that undoes the first two."""
+    refund = refund or (lambda payment: stage.do("refund", payment))
+    undoing = {"reserve": lambda _: stage.do("release"), "charge": refund}
+    shop.keys = []
+
+    async def undo(job: Job, ended: Ended):
+        for step in reversed(ended.steps):
+            if step.name in undoing:
+                await job.undo(step, undoing[step.name], step.value)
+
+    def undo_plainly(job: Job, ended: Ended):
+        for step in reversed(ended.steps):
+            if step.name in undoing:
+                job.undo(step, undoing[step.name], step.value)
+
+    async def order(job: Job):
+        def charge():
+            shop.keys.append(job.step_key())
+            return stage.do("charge", len(shop.keys))
+
+        await job.step("check", stage.do, "check")
+        await job.step("reserve", stage.do, "reserve")
+        await job.step("charge", charge)
+        await job.wait_for("packed")
+        await job.step("ship", stage.do, "ship")
+
+    return stage.start(order, when_dead=declared(undo_plainly if plain else undo, max_attempts=1))
+
+
+ORDERED = ["check", "reserve", "charge 1"]
+UNDONE = [*ORDERED, "refund charge 1", "release"]
+
+
+@pytest.mark.parametrize("key", [None, Fernet.generate_key().decode()], ids=["plain", "encrypted"])
+def test_a_follow_up_gets_the_id_reason_error_arguments_and_steps(stage, told, keys, key):
+    keys(key)
+
+    async def order(job: Job, number: int, note: str):
+        await job.step("read", lambda: {"b": "\0 é", "a": [1.5, None]})
+        await job.sleep("rest", 0)
+        for _ in range(2):
+            await job.step("item", int)
+        with pytest.raises(ValueError, match="not now"):
+            await job.step("tell", stage.failing(1))
+        raise Cancel("no stock")
+
+    stage.play(order, {"number": 7, "note": "secret"}, when_dead=told)
+    [ended] = told.got
+    assert (ended.id, ended.status, ended.reason, ended.error) == (stage.id, "dead", "cancel", stage.error("cancel"))
+    assert (ended.kind, ended.payload) == (stage.ran[0].kind, {"number": 7, "note": "secret"})
+    assert [(one.label, one.value) for one in ended.steps] == [
+        ("read", {"b": "\0 é", "a": [1.5, None]}), ("item", 0), ("item#2", 0),
+    ]  # fmt: skip
+    assert (list(ended.steps[0].value), ended.unfinished) == (["b", "a"], ["tell"])
+    [(stored,)] = stage.conn.execute("select payload::text from supervisor.jobs where id = %s", [told.jobs[0].id])
+    assert ("secret" in stored, "1.5" in stored) == (key is None, key is None)
+    if key is not None:  # a change of the key finds each value
+        ring = encryption.Keyring(f"{Fernet.generate_key().decode()},{key}")
+        assert ring.renewed(stored).count(ring.ids[0]) == 4
+
+
+def test_a_follow_up_has_its_own_options_and_the_headers_of_the_application(stage, told):
+    source = declared(lambda: None, when_dead=told)
+    added = source.at(in_=DAY, headers={"tenant": 3, "supervisor-round": 2}, tags=["order"]).enqueue(stage.conn)
+    cancel_jobs(stage.conn, added.id)  # before the first drain
+    stage.go().go()
+    [job], [ended] = told.jobs, told.got
+    assert (job.queue, job.max_attempts, job.headers) == ("later", 7, {"tenant": 3, "supervisor-follows": added.id})
+    assert list(get_job(stage.conn, job.id).tags) == ["undo"]
+    assert (ended.status, ended.reason, ended.error, ended.steps) == ("cancelled", "operator", None, [])
+
+
+def test_each_bad_end_has_one_follow_up_and_no_other_end_has_any(stage, told):
+    async def work(job: Job, act: str):
+        if act == "fails":
+            raise OSError("no")
+        if act == "gathers":
+            await job.gather("parts", [source.at(in_=DAY).new_job("done")])
+
+    conn, source = stage.conn, declared(work, when_dead=told, max_attempts=1, aliases=["follows.former"])
+    stage.go()
+    ids = {act: source.enqueue(conn, act).id for act in ("done", "fails", "gathers")}
+    ids["by alias"] = enqueue(conn, "follows.former", {"act": "fails"}, max_attempts=1).id
+    ids["payload"] = enqueue(conn, source.kind, {"act": 5}).id
+    ids["child"] = source.at(after=[ids["fails"]], after_failed="cancel").enqueue(conn, "done").id
+    ids["expired"] = source.at(start_within=1e-6).enqueue(conn, "done").id
+    ids["deadline"] = source.at(finish_within=1e-6).enqueue(conn, "done").id
+    ids["deleted"] = source.at(in_=DAY).enqueue(conn, "done").id
+    ids["replaced"] = source.at(in_=DAY, unique_key="u").enqueue(conn, "fails").id
+    source.at(unique_key="u", on_conflict="replace").enqueue(conn, "done")
+    stage.go()
+    [(ids["gathered"],)] = conn.execute("select parent from supervisor.job_after where child = %s", [ids["gathers"]])
+    cancel_jobs(conn, ids["gathers"])
+    delete_jobs(conn, ids["deleted"])
+    stage.go()
+    names = {job_id: name for name, job_id in ids.items()}
+    assert sorted((names[one.id], one.reason) for one in told.got) == [
+        ("by alias", "attempts"), ("child", "parent"), ("deadline", "deadline"), ("deleted", "operator"),
+        ("expired", "expired"), ("fails", "attempts"), ("gathered", "operator"), ("gathers", "operator"),
+        ("payload", "payload"),
+    ]  # fmt: skip
+
+
+def test_a_cancel_that_is_rolled_back_leaves_no_follow_up(stage, told):
+    added = declared(lambda: None, when_dead=told).at(in_=DAY).enqueue(stage.conn)
+    stage.go()
+    with stage.conn.transaction(force_rollback=True):
+        cancel_jobs(stage.conn, added.id)
+    stage.go()
+    assert told.got == []
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_steps_are_undone_in_reverse_and_a_retry_does_them_again_with_new_keys(stage, plain):
+    shop(stage, plain=plain)
+    cancel_jobs(stage.conn, stage.id)
+    assert stage.go().effects == UNDONE
+    assert stage.signal("packed").retry().done() == [*UNDONE, "reserve", "charge 2", "ship"]
+    assert len(set(shop.keys)) == 2
+
+
+def test_a_retry_that_comes_before_the_follow_up_waits_for_it(stage):
+    shop(stage)
+    stage.conn.execute("select supervisor.pause_queue('default')")
+    cancel_jobs(stage.conn, stage.id)
+    for _ in range(2):  # it has not run meanwhile, so it keeps its one follow-up
+        retry_jobs(stage.conn, stage.id)
+        cancel_jobs(stage.conn, stage.id)
+    retry_jobs(stage.conn, stage.id)
+    stage.conn.execute("select supervisor.resume_queue('default')")
+    assert stage.signal("packed").done() == [*UNDONE, "reserve", "charge 2", "ship"]
+
+
+def test_a_retry_waits_while_the_undoing_is_dead(stage):
+    shop(stage, refund=stage.failing(1))
+    cancel_jobs(stage.conn, stage.id)
+    follow_up = stage.go().ran[-1]
+    assert (follow_up.status, stage.signal("packed").retry().status) == ("dead", "queued")
+    assert get_job(stage.conn, stage.id).waits_for == "parents"
+    retry_jobs(stage.conn, follow_up.id)
+    assert stage.go().done() == [*ORDERED, "charge 1 failed", "charge 1", "release", "reserve", "charge 2", "ship"]
+
+
+def test_a_follow_up_that_undoes_nothing_leaves_the_steps_and_the_next_end_has_another(stage, told):
+    charge = stage.failing(2)
+
+    async def order(job: Job):
+        await job.step("reserve", stage.do, "reserve")
+        await job.step("charge", charge, "charge")
+
+    stage.play(order, when_dead=told, max_attempts=1).retry().retry()
+    assert stage.done() == ["reserve", "charge failed", "charge failed", "charge"]
+    assert [[step.name for step in one.steps] for one in told.got] == [["reserve"]] * 2
+
+
+def test_steps_that_are_too_large_are_refused_only_when_the_follow_up_asks_for_them(stage, told):
+    async def order(job: Job):
+        await job.step("first", int)
+        await job.wait_for("never")
+
+    stage.start(order, when_dead=told)
+    stage.conn.execute(
+        "update supervisor.step set value = to_json(repeat('x', 33 << 20)) where job_id = %s and name = 'first'",
+        [stage.id],
+    )
+    cancel_jobs(stage.conn, stage.id)
+    stage.go()
+    with pytest.raises(Cancel, match=f"job {stage.id} had more than 32 MiB"):
+        _ = told.got[0].steps
+
+
+def test_a_unit_test_gives_a_follow_up_what_it_makes_up(stage):
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[0], stage.do, "refund", ended.steps[0].value)
+
+    ended = Ended(id=7, kind="order", payload={"n": 1}, steps=[FinishedStep(name="charge", value="p-1")])
+    assert run(follows := declared(undo), ended=ended).status == "done"
+    assert stage.effects == ["refund p-1"]
+    assert json.loads(follows.encode(ended))["ended"]["steps"][0]["value"] == "p-1"
+
+
+def one(ended: Ended): ...
+def two(ended: Ended, order_id: int): ...
+def none(order_id: int): ...
+def several(items: Batch[Ended]): ...
+
+
+@pytest.mark.parametrize(
+    ("function", "options", "said"),
+    [
+        (none, {}, "must have one parameter of the type Ended"),
+        (two, {}, r"read `ended.payload\['order_id'\]`"),
+        (several, {"batch": 5}, "is a batch handler"),
+        (one, {"unique_key": "undo"}, "has a unique_key, so another job could hold the key"),
+        (one, {"start_within": 5}, "could expire"),
+        (one, {"ordering_key": "o"}, "ordering_key"),
+        (one, {"concurrency_key": "c:{ended}", "concurrency_limit": 1}, "names an argument in its concurrency_key"),
+    ],
+)
+def test_a_follow_up_that_could_be_lost_or_not_be_called_is_refused(stage, function, options, said):
+    with pytest.raises(InvalidHandler, match=said):
+        declared(lambda: None, when_dead=declared(function, **options))
+
+
+def test_a_function_without_the_decorator_is_no_follow_up(stage):
+    with pytest.raises(InvalidHandler, match="when_dead must be a function with @handler, not function"):
+        declared(lambda: None, when_dead=one)

@@ -1,0 +1,54 @@
+"""Jobs that end in each way that there is, and a follow-up that notes whom it follows."""
+
+import asyncio
+import os
+import signal
+import time
+
+from supervisor import Cancel, Ended, Job, handler
+from tests.support.handlers import record
+
+
+@handler("end.note", max_crashes=1000, queue="notes")
+async def note(job: Job, ended: Ended) -> None:
+    async with job.transaction() as conn:
+        await conn.execute("insert into followed values (%s, %s, %s)", [ended.id, ended.reason, len(ended.steps)])
+
+
+@handler("end.work", when_dead=note, backoff=lambda _: 0.05, max_attempts=2, max_crashes=1000, kill_after=0.3)
+async def work(job: Job, act: str) -> None:
+    await job.step("first", int)
+    await asyncio.sleep(0.02)
+    if act == "fails":
+        raise OSError("no")
+    if act == "gives up":
+        raise Cancel("no")
+    if act == "segfaults":
+        os.kill(os.getpid(), signal.SIGSEGV)
+    if act == "waits":
+        await job.wait_for("never")
+    if act == "hangs":
+        await asyncio.sleep(600)
+    if act == "misses a signal":
+        await job.wait_for("never", 0.2)
+
+
+@handler("end.deaf", when_dead=note, kill_after=0.3)
+def deaf(job: Job) -> None:
+    record(job, "began")
+    time.sleep(600)
+
+
+@handler("end.deaf_step", kill_after=0.3, backoff=lambda _: 0)
+async def deaf_step(job: Job, blocks: bool) -> None:
+    def charge():
+        record(job, "charge")
+        if job.token == 1:
+            time.sleep(600)
+
+    async def on_the_loop():
+        charge()
+
+    await job.step("quick", int, timeout=0.1)
+    await asyncio.sleep(0.6)  # beyond the limit of that step, which has ended
+    await job.step("charge", on_the_loop if blocks else charge, timeout=0.2)

@@ -1,0 +1,98 @@
+"""Running services end jobs at their deadlines, and each bad end has one follow-up, whatever is killed meanwhile."""
+
+import os
+import random
+import signal
+import time
+from contextlib import suppress
+
+import psycopg
+import pytest
+
+from supervisor import cancel_jobs, enqueue, get_job
+from tests.support.jobs import job
+from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
+
+HANDLERS = "tests.faults.ending_handlers"
+WAYS = {  # by the reason: the act, and the options
+    None: ("is done", {}),
+    "attempts": ("fails", {}),
+    "cancel": ("gives up", {}),
+    "crashes": ("segfaults", {"max_crashes": 1}),
+    "signal": ("misses a signal", {}),
+    "payload": (5, {}),
+    "operator": ("waits", {}),
+    "expired": ("is done", {"queue": "paused", "start_within": 0.3}),
+    "deadline": ("hangs", {"finish_within": 1}),
+    "parent": ("is done", {"after_failed": "cancel"}),
+}
+
+
+@pytest.fixture(autouse=True)
+def followed(db):
+    db.execute("create table followed (id bigint, reason text, steps int); grant all on followed to public")
+
+
+def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
+    conn = db.connect()
+    late = enqueue(conn, "end.deaf", finish_within=0.001).id
+    db.execute("delete from supervisor.gate_note")  # only a worker can find it
+    running = service(handlers=HANDLERS, processes=1)
+    ids = [enqueue(conn, "end.work", {"act": act}, finish_within=3).id for act in ("hangs", "waits")]
+    db.wait_for("select count(*) from followed", 3, 60)
+    assert running.wait_event("job.dead", job_id=late)["reason"] == "deadline"
+    wait_until(lambda: running.metric("supervisor_jobs_total", outcome="dead") == 3, 20, "each is counted once")
+    ids.append(enqueue(conn, "end.deaf", finish_within=3).id)
+    db.wait_for("select count(*) from followed", 4, 60)
+    assert db.rows("select id, reason from followed order by id") == [(one, "deadline") for one in (late, *ids)]
+    assert {(job(db, one)["status"], job(db, one)["last_error"][:9]) for one in ids} == {("dead", "deadline:")}
+    assert db.rows("select job_id from effects") == [(ids[-1],)]
+    assert get_job(conn, ids[0]).reason == "deadline"
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+def test_a_step_that_ignores_its_timeout_costs_its_worker_and_one_attempt(db, service, blocks):
+    running = service(handlers=HANDLERS, processes=1)
+    job_id = enqueue(db.connect(), "end.deaf_step", {"blocks": blocks}).id
+    wait_until(lambda: job(db, job_id)["status"] == "done", 60, "the job is done")
+    assert [one["job_id"] for one in running.events("job.killed")] == [job_id]
+    assert db.rows("select note from effects") == [("charge",)] * 2
+
+
+@pytest.mark.timeout(1800 if FULL else 240)
+def test_each_bad_end_has_one_follow_up_while_workers_services_and_the_database_are_killed(db, server, service):
+    rng, rounds = random.Random(1), 60 if FULL else 3
+    db.rows("select supervisor.pause_queue('paused')")
+    running = service(handlers=HANDLERS, lease_s=2, renew_every_s=0.5)
+    db.wait_for("select count(*) from supervisor.follow_up", 2, 30)
+    ids = {}
+    for turn in range(rounds):
+        with db.connect() as conn:
+            for reason, (act, options) in WAYS.items():
+                for _ in range(1 if reason == "crashes" else 4):
+                    after = {"after": [max(one for one in ids if ids[one] == "cancel")]} if reason == "parent" else {}
+                    ids[enqueue(conn, "end.work", {"act": act}, **options, **after).id] = reason
+            time.sleep(rng.uniform(0, 0.3))
+            cancel_jobs(conn, [one for one in ids if ids[one] == "operator"])
+        time.sleep(rng.uniform(0, 0.1))
+        if turn % 3 == 0:
+            for pid in running.worker_pids():
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        elif turn % 3 == 1:
+            running.kill()
+            running = service(handlers=HANDLERS, lease_s=2, renew_every_s=0.5)
+        else:
+            server.restart("immediate")
+
+    def all_ended():
+        with suppress(psycopg.OperationalError):
+            return db.value("select count(*) from supervisor.job") == 0
+
+    wait_until(all_ended, 1500 if FULL else 180, "all jobs have ended")
+    ends = dict(db.rows("select id, reason from supervisor.jobs where kind = 'end.work'"))
+    assert ends == ids
+    assert db.rows("select id, reason from followed order by id") == [one for one in sorted(ids.items()) if one[1]]
+    assert db.value("select count(*) from supervisor.jobs where kind = 'end.note'") == sum(map(bool, ids.values()))
+    assert db.rows("select distinct steps from followed where reason in ('attempts', 'crashes', 'signal')") == [(1,)]
