@@ -9,6 +9,7 @@ from pathlib import Path
 from bench import (
     backlog,
     blocked,
+    check,
     crash,
     drain,
     enqueue,
@@ -46,6 +47,7 @@ BENCHES: dict[str, Bench] = {
     "backlog": backlog,
     "history": history,
     "tags": tags,
+    "check": check,
     "lanes": lanes,
     "blocked": blocked,
     "paused": paused,

@@ -94,6 +94,14 @@ async def wait(job: Job, n: int) -> None:
     await job.wait_for(f"bench:{n}")
 
 
+@handler("bench.approved")
+async def approved(job: Job, n: int) -> None:
+    """Two steps, and then a wait for a signal that never comes."""
+    await job.step("reserve", step, n, 0)
+    await job.step("charge", step, n, 1)
+    await job.wait_for(f"bench:{n}")
+
+
 @handler("bench.woken")
 async def woken(job: Job, n: int, until: float | None) -> None:
     """Wait for a signal or a time, then send the bench the time at which the job resumed."""

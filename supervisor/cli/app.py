@@ -21,6 +21,7 @@ from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
 from supervisor.cli.bulk_command import command
+from supervisor.cli.check import check
 from supervisor.cli.dashboard import dashboard
 from supervisor.cli.database import database
 from supervisor.cli.demo import demo
@@ -55,7 +56,7 @@ _SECTIONS = {
     "Look at them": ("status", "jobs", "dashboard", "doctor", "mcp"),
     "Control them": ("queues", "schedules", "needs", "signal", "slots", "drain"),
     "Events and brokers": ("outbox", "relay", "consume"),
-    "Database and installation": ("migrate", "database", "keys", "files"),
+    "Database and installation": ("check", "migrate", "database", "keys", "files"),
 }
 """The commands as `--help` lists them."""
 
@@ -101,8 +102,8 @@ def _root(
 
 
 _commands: tuple[Callable[..., None], ...] = (
-    run_service, migrate, database, enqueue, signal, status, slots, doctor, dashboard, relay, consume, drain, demo,
-    mcp_command(app), files,
+    run_service, migrate, database, enqueue, signal, status, slots, doctor, check, dashboard, relay, consume, drain,
+    demo, mcp_command(app), files,
 )  # fmt: skip
 for _command in _commands:
     app.command()(_command)

@@ -84,6 +84,7 @@ class Steps(Protocol):
         find_after: Seconds,
         timeout: Seconds | None,
     ) -> Any: ...
+    def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
     def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any: ...
     def transaction(self, name: str) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds) -> Any: ...
@@ -285,6 +286,7 @@ class Job:
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
         timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
     ) -> Awaitable[T]: ...
     @overload
     def step(
@@ -297,6 +299,7 @@ class Job:
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
         timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
     ) -> Any: ...
     def step(
         self,
@@ -308,6 +311,7 @@ class Job:
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
         timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
     ) -> Any:
         """Call *function* with *args* once in the life of the job, and return what it returns.
 
@@ -327,12 +331,13 @@ class Job:
                 is not asked before that.
             timeout: How long one try may take. An async function is cancelled then, and a plain one sees
                 `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed.
+            formerly: Its earlier name, or several, the oldest first. Jobs that have stored it so do not repeat it.
 
         Raises:
             StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
             InvalidStep: The step cannot be stored or read back. The job is dead, even if the handler catches this.
         """
-        return self._steps().step(name, function, args, find, attempts, backoff, find_after, timeout)
+        return self._steps(name, formerly).step(name, function, args, find, attempts, backoff, find_after, timeout)
 
     def undo(self, step: FinishedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
         """In a handler of `when_dead`: take back *step*, one of `ended.steps`, by calling *function* as a step.
@@ -342,26 +347,26 @@ class Job:
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
-    def step_transaction(self, name: str) -> StepTransaction:
+    def step_transaction(self, name: str, *, formerly: str | Sequence[str] = ()) -> StepTransaction:
         """Commit the handler's own writes together with a step: their effect in this database happens exactly once.
 
         ``async with job.step_transaction("reserve") as conn`` in an async handler, ``with`` in a plain one. If an
         earlier run has committed the step, the block ends at the first use of *conn*. So what the block reads reaches
         later runs only through the `value` of the object that this returns.
         """
-        return self._steps().transaction(name)
+        return self._steps(name, formerly).transaction(name)
 
-    def sleep(self, name: str, duration: Seconds) -> Any:
+    def sleep(self, name: str, duration: Seconds, *, formerly: str | Sequence[str] = ()) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
 
         The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
         `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first`, `receive` and `gather`.
         """
-        return self._steps().sleep(name, duration)
+        return self._steps(name, formerly).sleep(name, duration)
 
-    def sleep_until(self, name: str, when: datetime) -> Any:
+    def sleep_until(self, name: str, when: datetime, *, formerly: str | Sequence[str] = ()) -> Any:
         """Go on at *when*, a datetime with a time zone. See `sleep`."""
-        return self._steps().sleep_until(name, when)
+        return self._steps(name, formerly).sleep_until(name, when)
 
     def wait_for(self, signal: str, timeout: Seconds | None = None) -> Any:
         """Go on when *signal* was sent, and return its value. See `sleep`; `supervisor.signal` sends one.
@@ -393,7 +398,7 @@ class Job:
         """
         return self._steps().receive(topic, timeout)
 
-    def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
+    def gather(self, name: str, jobs: Sequence[NewJob], *, formerly: str | Sequence[str] = ()) -> Any:
         """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.
 
         Make the jobs with `handler.new_job(...)`. If this job is cancelled, they are cancelled too.
@@ -401,7 +406,7 @@ class Job:
         Raises:
             JobsFailed: Some are dead or cancelled. If the handler does not catch this, the job is dead.
         """
-        return self._steps().gather(name, jobs)
+        return self._steps(name, formerly).gather(name, jobs)
 
     def restart(self, /, **arguments: object) -> NoReturn:
         """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.
@@ -431,7 +436,10 @@ class Job:
         """
         return self._steps().stream(name)
 
-    def _steps(self) -> Steps:
+    def _steps(self, name: str = "", formerly: str | Sequence[str] = ()) -> Steps:
         if self.services is None:
             raise RuntimeError(f"job {self.id} runs outside a worker: steps need one, or supervisor.testing")
-        return self.services.steps
+        steps = self.services.steps
+        if formerly != ():
+            steps.renamed(name, formerly)
+        return steps

@@ -122,7 +122,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
     with operator_sql.connect(
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
-        used, undone = _connection(conn)
+        used, undone = read_only(conn)
         if not may_call:
             refuse_outside_calls()
         sys.path.insert(0, os.getcwd())
@@ -155,7 +155,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             _say(answers, id=job_id, took_s=round(took, 3), may_call=may_call, **tried, **signs, **found)
 
 
-def _connection(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:
+def read_only(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:
     """The connection for the jobs, and what begins a transaction on it that is rolled back.
 
     In a Django project it is Django's own one, so that the ORM in handlers is in the same transaction.

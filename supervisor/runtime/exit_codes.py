@@ -9,9 +9,9 @@ FAILED: Final = 1
 USAGE: Final = 2
 """The command line was not understood."""
 WARNINGS: Final = 3
-"""`supervisor doctor` has found warnings, but no problem."""
+"""`supervisor doctor` or `check` has found warnings, but no problem."""
 PROBLEMS: Final = 4
-"""`supervisor doctor` has found a problem: jobs do not run, or can be lost."""
+"""`supervisor doctor` or `check` has found a problem: jobs do not run, or can be lost."""
 UNAVAILABLE: Final = 69
 """The database is unreachable, and the command does not wait for it."""
 SOFTWARE: Final = 70

@@ -98,6 +98,14 @@ def test_the_migration_needs_nothing_that_helm_creates_after_it() -> None:
     assert account["metadata"]["annotations"]["example.com/role"] == "jobs"
 
 
+def test_the_check_of_a_release_runs_before_the_migration_with_all_that_it_has() -> None:
+    pod = pods(hooks(chart("--set=check.enabled=true,migration.database.key=owner")))[MIGRATE]["spec"]
+    [check], [migrate] = pod["initContainers"], pod["containers"]
+    assert (check["args"], migrate["args"]) == (["check", "--if-migrated", "--fail-on", "problem"], ["migrate"])
+    assert {name for name in {*check, *migrate} if check[name] != migrate[name]} == {"name", "args", "resources"}
+    assert "initContainers" not in pods(hooks(full_chart()))[MIGRATE]["spec"]
+
+
 def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     other = chart(f"--values={ROOT}/tests/deploy/kubernetes/full-values.yaml", release="mail")
     for one in other:

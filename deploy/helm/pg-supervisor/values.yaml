@@ -40,6 +40,14 @@ migration:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 256Mi}
 
+# Checks the new handlers against the jobs that wait, before the migration. A problem stops the deploy.
+check:
+  enabled: false
+  args: [check, --if-migrated, --fail-on, problem]
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
 # Sends the events of the outbox to a broker.
 relay:
   enabled: false

@@ -359,6 +359,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "reopen_steps": (),
     "move_waits": (),
     "forget_steps": (),
+    "forget_from": (),
     "retry_job_from": _OPERATOR,
     "answer_step": _OPERATOR,
     "retry_job": _OPERATOR,

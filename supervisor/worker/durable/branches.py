@@ -221,6 +221,8 @@ class Tree:
     """None in the first run of a job."""
     early: Early | None = None
     """What has happened while there was no conductor."""
+    renames: dict[str, str] | None = None
+    """The present name of a step for each former one that the handler has given, the oldest first."""
     moves = 0
     """Grows whenever a branch begins, goes on or ends."""
     strayed = False

@@ -40,10 +40,12 @@ from supervisor.worker.durable.rest import BranchStates
 class Entry:
     """A stored step that has an origin."""
 
-    __slots__ = ("open", "origin", "passed", "step")
+    __slots__ = ("name", "open", "origin", "passed", "step")
 
     def __init__(self, step: StoredStep, origin: Origin) -> None:
         self.step = step
+        self.name = step.name
+        """The name by which the handler asks for it now."""
         self.origin = origin
         self.open = True
         """Whether no call has taken it."""
@@ -79,7 +81,10 @@ class Journal:
         self._entries = [
             Entry(step, Origin.read(step.origin or "")) for step in steps if step.origin not in (None, FORGOTTEN)
         ]
-        self._by_origin = {(one.origin.branch, one.step.name, one.origin.turn): one for one in self._entries}
+        self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
+        self.taken: set[tuple[str, int]] = set()
+        """The names and numbers of the stored steps that calls have got."""
+        self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # no entry before this one is waited for
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self.out_of_turn = False
@@ -92,12 +97,28 @@ class Journal:
 
     def claim(self, call: Call) -> bool:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
+        if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
+            self._rename(dict(self._tree.renames))
         entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
         if self._numbered is not None and self._numbered.count(call) and entry is None:
             numbered = self._numbered.claim(call)
             return numbered is not None and self._give(call, numbered)
         fits = entry is not None and entry.open and (entry.origin.digest == call.digest or call.name == TIMER)
         return entry is not None and fits and self._take(call, entry)
+
+    def _rename(self, renames: dict[str, str]) -> None:
+        """Let the steps that are stored under former names answer to the present ones. Their rows keep their names."""
+        self._renamed = len(renames)
+        for one in self._entries:
+            # If a release without `formerly` has run the step again, the row with the present name counts.
+            key = (one.origin.branch, renames.get(one.name, one.name), one.origin.turn)
+            if key not in self._by_origin:
+                del self._by_origin[one.origin.branch, one.name, one.origin.turn]
+                one.name, self._by_origin[key] = key[1], one
+        for cached in ("_by_arguments", "_users"):
+            vars(self).pop(cached, None)
+        if self._numbered is not None:
+            self._numbered.rename(renames)
 
     def check_timer(self, timer: Call, dropped: list[Call]) -> None:
         """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
@@ -157,7 +178,7 @@ class Journal:
         origin, holder = entry.origin, BranchStates(self._tree).leading_to(entry.origin.branch)
         if holder is None or holder is self._tree.root:
             return None
-        if _tells(origin.digest) and any(one.name == entry.step.name and one.digest == origin.digest for one in loose):
+        if _tells(origin.digest) and any(one.name == entry.name and one.digest == origin.digest for one in loose):
             return None
         above = [branch for branch in upwards(holder) if branch.parent is not None]
         used = {name for branch in above for name in branch.lineage.uses}
@@ -214,13 +235,13 @@ class Journal:
     def _by_arguments(self) -> dict[tuple[str, str], list[Entry]]:
         found: dict[tuple[str, str], list[Entry]] = {}
         for one in self._entries:
-            found.setdefault(_arguments(one.step.name, one.origin.digest), []).append(one)
+            found.setdefault(_arguments(one.name, one.origin.digest), []).append(one)
         return found
 
     @cached_property
     def _users(self) -> Counter[str]:
         """How many branches have used each name."""
-        return Counter(name for name, _ in {(one.step.name, one.origin.branch) for one in self._entries})
+        return Counter(name for name, _ in {(one.name, one.origin.branch) for one in self._entries})
 
     def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
         """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
@@ -272,6 +293,7 @@ class Journal:
                 step, f"it is stored as another sort of step ({step.kind}, now {call.kind}): rename the new one"
             )
         call.step, call.has_row = step, True
+        self.taken.add((step.name, step.number))
         if call.is_action:
             call.branch.last_place = max(call.branch.last_place, step.place)
         return True
@@ -400,7 +422,7 @@ class Journal:
 
 def _named(loose: list[Call], entry: Entry) -> tuple[list[Call], Call | None]:
     """The *loose* calls with the name of *entry*, and the one of them that has its branch and turn too."""
-    named = [call for call in loose if call.name == entry.step.name and call.step is None]
+    named = [call for call in loose if call.name == entry.name and call.step is None]
     place = entry.origin.branch, entry.origin.turn
     return named, next((one for one in named if (one.lineage.name, one.turn) == place), None)
 

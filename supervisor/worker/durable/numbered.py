@@ -9,7 +9,7 @@ Elsewhere: all other steps (journal.py).
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from supervisor.db.queries.steps import StoredStep
 from supervisor.worker.durable.branches import Branch, Tree, upwards
@@ -32,6 +32,12 @@ class NumberedSteps:
         self._uses: Counter[str] = Counter()
         self._users: defaultdict[str, set[Branch]] = defaultdict(set)
 
+    def rename(self, renames: Mapping[str, str]) -> None:
+        """Let calls get the steps that are stored under their former names."""
+        for former, name in renames.items():
+            if former in self._by_name and name not in self._by_name:
+                self._by_name[name] = self._by_name.pop(former)
+
     def count(self, call: Call) -> bool:
         """Give *call* its number, also if it has a step with an origin. False if it needs none, or has one already."""
         if call.name not in self._by_name or call in self._numbers:
@@ -46,7 +52,8 @@ class NumberedSteps:
         """The step that has the number of *call*; None if there is none. Raises Unsure."""
         steps, users, number = self._by_name[call.name], self._users[call.name], self._numbers[call]
         step = steps.get(number)
-        self._left.discard((call.name, number))
+        if step is not None:
+            self._left.discard((step.name, number))
         if len(users) > 1 and not call.waits and self._races(call):
             done = [one.value for one in steps.values() if one.state == "done"]
             if step is None or step.state != "done" or len(set(done)) > 1:

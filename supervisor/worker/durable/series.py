@@ -59,7 +59,7 @@ class WorkerSeries:
         self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
     ) -> tuple[StepName, Any]:
         """Run *function* as a step."""
-        call, coroutine = self._ask(self._steps.step, name, function, args, None, 1, None, 0)
+        call, coroutine = self._ask(self._steps.step, name, function, args, None, 1, None, 0, None)
         call.only_asks = only_asks
         value = await coroutine
         return self._name_of(call), value

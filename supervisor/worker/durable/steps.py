@@ -21,7 +21,7 @@ import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 from uuid import UUID, uuid5
 
 from supervisor.adapters.operation import drive, drive_async
@@ -119,6 +119,14 @@ class WorkerSteps:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
         return self._drive(call, tries.procedure())
+
+    def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
+        """Let the steps *name* get what is stored under the names *formerly*."""
+        renames = self._tree.renames = self._tree.renames or {}
+        for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
+            self._checked(str(name)[:100], check_key, "formerly", former, MAX_STEP_NAME_BYTES)
+            if former in (name, TIMER, BRANCH_END) or former in self._names or renames.setdefault(former, name) != name:
+                self.refuse(name, f"its former name {former!r} is still in use: two steps cannot share what is stored")
 
     def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any:
         """Take back a step of the job that this one follows."""
@@ -236,8 +244,13 @@ class WorkerSteps:
         job = self.run.job
         round_ = round_of(job.headers)
         where = f"round {round_}{branch} " if round_ or branch else ""
-        if (follow_up := undone_by(job.headers, name)) is not None:
-            where += f"undone by {follow_up} "
+        names = [name]
+        if renames := self._tree.renames:  # a call that was lost may have used the key of the first name
+            name = renames.get(name, name)
+            names = [*(former for former in list(renames) if renames[former] == name), name]
+            name = names[0]
+        if follow_ups := [str(found) for one in names if (found := undone_by(job.headers, one)) is not None]:
+            where += f"undone by {' '.join(follow_ups)} "
         return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {name} {turn}"))
 
     # ---- the end of the job in a transaction of the handler
@@ -337,6 +350,8 @@ class WorkerSteps:
             self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
             if name in (TIMER, BRANCH_END):
                 self.refuse(name, "the journal uses this name itself: choose another one")
+            if self._tree.renames and name in self._tree.renames:
+                self.refuse(name, f"step {self._tree.renames[name]!r} has it as a former name: choose another one")
             self._names.add(name)
         self._check_place(name)
         if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:

@@ -116,7 +116,7 @@ class Waits:
         for call, answer in sorted(found, key=lambda one: -(one[1].ago_s or 0.0)):
             state, value = answer.ends or "", answer.value
             if call.jobs is not None and call in self.open:
-                ended = await self._store.gathered(self._run, call.name, call.stored.number)
+                ended = await self._store.gathered(self._run, call.stored.name, call.stored.number)
                 state, value = children.outcome(self._run, call.name, call.jobs, ended)
             if call in self.open or call in self.timers:  # it may have been cancelled meanwhile
                 self.discard(call)
@@ -139,7 +139,7 @@ class Waits:
         while self._unlinked:
             call = self._unlinked.pop(0)
             if call in self.open:
-                await self._store.gather(self._run, call.name, call.stored.number, call.jobs or ())
+                await self._store.gather(self._run, call.stored.name, call.stored.number, call.jobs or ())
         calls = [call for call in calls if call.cancelled_at is None]
         for call in calls:
             call.has_row = True

@@ -92,7 +92,7 @@ readinessProbe:
   failureThreshold: 2
 {{- end }}
 
-{{/* The container's mounts, then the pod's volumes. Optional: one more "secret", a dict of volume, folder and name. */}}
+{{/* The container's mounts, then the pod's volumes. Optional: one more "secret", a dict of volume, folder and name; "mountsOnly". */}}
 {{- define "pg-supervisor.volumes" -}}
 {{- $values := .root.Values -}}
 {{- $database := dict "volume" "database" "folder" "supervisor" "name" (.own.database.secret | default $values.database.secret) -}}
@@ -107,6 +107,7 @@ readinessProbe:
       {{- end }}
       - {name: tmp, mountPath: /tmp}
       {{- with $values.volumeMounts }}{{ toYaml . | nindent 6 }}{{ end }}
+{{- if not .mountsOnly }}
 volumes:
   {{- range $secrets }}
   - name: {{ .volume }}
@@ -121,4 +122,5 @@ volumes:
   - name: tmp
     emptyDir: {sizeLimit: {{ .own.tmpSize | default "64Mi" }}}
   {{- with $values.volumes }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
 {{- end }}

@@ -41,6 +41,10 @@
 {{- end }}
 {{- end }}
 
+{{- if and .Values.check.enabled (not .Values.migration.enabled) }}
+{{- fail "check.enabled needs migration.enabled: the check runs in the pod of the migration" }}
+{{- end }}
+
 {{- with .Values.autoscaling }}
 {{- if gt (int .minReplicas) (int .maxReplicas) }}
 {{- fail (printf "autoscaling.minReplicas (%v) is above autoscaling.maxReplicas (%v)" .minReplicas .maxReplicas) }}

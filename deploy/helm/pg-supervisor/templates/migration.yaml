@@ -35,6 +35,13 @@ spec:
     spec:
       {{- include "pg-supervisor.pod" $it | nindent 6 }}
       restartPolicy: OnFailure
+      {{- if .Values.check.enabled }}
+      {{- $check := merge (dict "own" (merge (dict "database" .Values.migration.database) .Values.check) "mountsOnly" true) (omit $it "own") }}
+      initContainers:
+        - name: check
+          {{- include "pg-supervisor.container" $check | nindent 10 }}
+      {{- include "pg-supervisor.volumes" $check | nindent 6 }}
+      {{- end }}
       containers:
         - name: migrate
           {{- include "pg-supervisor.container" $it | nindent 10 }}

@@ -107,15 +107,18 @@ $fn$;
 -- Params   p_from: as in named_step; null: the first one.
 create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
 language plpgsql as $fn$
-declare
-    v_place integer := 0;
 begin
-    if p_from is not null then
-        v_place := ({schema}.named_step(p_id, p_from, false)).place;
-    end if;
+    perform {schema}.forget_from(p_id, case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place end);
+end
+$fn$;
+
+-- forget_from: forget the steps of a job that does not run, from a place on. Internal.
+create or replace function {schema}.forget_from(p_id bigint, p_place integer) returns void
+language plpgsql as $fn$
+begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
-     where s.job_id = p_id and s.place >= v_place and s.kind = 'step';
-    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place >= v_place returning s.name, s.number, s.kind)
+     where s.job_id = p_id and s.place >= p_place and s.kind = 'step';
+    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place >= p_place returning s.name, s.number, s.kind)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
     perform {schema}.drop_gathered(p_id);

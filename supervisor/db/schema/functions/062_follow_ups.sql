@@ -136,9 +136,7 @@ begin
     v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, p_follow_up));
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
-    delete from {schema}.step s
-     where s.job_id = p_id and s.place >= (select u.place from {schema}.step u where (u.job_id, u.name, u.number) = (p_id, p_name, p_number));
-    perform {schema}.drop_gathered(p_id);
+    perform {schema}.forget_from(p_id, s.place) from {schema}.step s where (s.job_id, s.name, s.number) = (p_id, p_name, p_number);
     return true;
 end
 $fn$;

@@ -1,0 +1,85 @@
+"""`supervisor check`: says what the code in this directory would do with the jobs that wait, before it is deployed."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from supervisor.cli.doctor import STYLES, FailOn
+from supervisor.cli.options import DatabaseUrl, Json, Schema
+
+if TYPE_CHECKING:
+    from supervisor.preflight.findings import Findings
+
+
+def check(
+    handlers: Annotated[
+        str | None,
+        typer.Option(metavar="MODULES", help="The modules with the new handlers, as for run.", show_default=False),
+    ] = None,
+    queue: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="Only this queue; repeatable.", show_default=False)
+    ] = None,
+    ignore_kind: Annotated[
+        list[str] | None,
+        typer.Option(metavar="KIND", help="A kind that another service runs; repeatable.", show_default=False),
+    ] = None,
+    fail_on: Annotated[
+        FailOn, typer.Option(help="Exit with 3, or 4 for a problem, if a finding is this bad or worse.")
+    ] = FailOn.WARNING,
+    time_limit: Annotated[
+        float, typer.Option(min=1.0, metavar="SECONDS", help="Jobs that are not checked by then are a problem.")
+    ] = 600.0,
+    if_migrated: Annotated[
+        bool, typer.Option("--if-migrated", help="Pass if the database has no queue yet, as before a first deploy.")
+    ] = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems."""
+    from supervisor.cli import output
+    from supervisor.cli.common import load
+    from supervisor.db.configured_database import database
+    from supervisor.errors import SchemaMissing
+    from supervisor.preflight import caller
+    from supervisor.preflight.findings import LEVELS, Findings
+    from supervisor.runtime import exit_codes
+
+    settings = load(database_url=database_url, schema=schema, handlers=handlers)
+    with database(settings) as url:
+        try:
+            findings = caller.check(url, settings, queues=queue or (), ignored=ignore_kind or (), limit_s=time_limit)
+        except SchemaMissing:
+            if not if_migrated:
+                raise
+            findings = Findings()
+    if as_json:
+        output.print_json(findings.document())
+    else:
+        _show(findings)
+    worst = next((group.level for group in findings.groups), None)
+    if worst is not None and fail_on is not FailOn.NEVER and LEVELS.index(worst) <= LEVELS.index(fail_on.value):
+        raise typer.Exit(exit_codes.PROBLEMS if worst == "problem" else exit_codes.WARNINGS)
+
+
+def _show(findings: Findings) -> None:
+    from rich.text import Text
+
+    from supervisor.cli import output
+    from supervisor.preflight.findings import RULES
+
+    out = output.console()
+
+    def line(head: tuple[str, str], text: str) -> None:
+        text = output.hanging(output.clean(text), 9, out.width) if output.has_width() else output.clean(text)
+        out.print(Text.assemble((f"{head[0]:<9}", head[1]), text), soft_wrap=True)
+
+    for group in findings.groups:
+        line((group.level, STYLES[group.level]), group.what)
+        if group.examples:
+            line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
+        line(("  do", "bold"), RULES[group.rule].remedy)
+    checked = f"{findings.jobs:,} jobs ({findings.replayed:,} with steps) and {findings.schedules:,} schedules checked"
+    out.print(checked + ("" if findings.groups else ": all would go on"), soft_wrap=True)

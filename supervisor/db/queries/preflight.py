@@ -1,0 +1,105 @@
+"""What a check of a release reads. It comes before the migration, so it also reads the tables of earlier releases.
+
+Always true: it calls no function of the schema, and needs only the rights of a reader.
+
+Elsewhere: the check (supervisor/preflight).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from psycopg import Connection
+
+from supervisor.db.queries.steps import StoredStep, step_of
+from supervisor.db.statements import render
+from supervisor.model.claims import ClaimedJob
+
+_PAGE: Final = 500
+_WANTED: Final = "(%(queues)s::text[] = '{}' or x.queue = any (%(queues)s)) and x.kind <> all (%(ignored)s::text[])"
+
+_COLUMNS: Final = """
+select a.attname::text from pg_catalog.pg_attribute a
+ where a.attrelid = to_regclass(format('%%I.%%I', {schema_literal}, %(table)s::text)) and not a.attisdropped
+"""
+_EXTENT: Final = f"select count(*), coalesce(max(x.id), 0) from {{schema}}.job x where {_WANTED}"
+_JOBS: Final = f"""
+select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
+       x.attempts + 1, x.max_attempts, x.crashes, false, null, extract(epoch from x.created_at)::float8,
+       extract(epoch from now())::float8
+  from {{schema}}.job x
+ where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_WANTED}
+ order by x.id limit {_PAGE}
+"""
+# As journal_of, but no wait has ended.
+_STEPS: Final = """
+select s.job_id, s.name, s.number, s.place, s.kind, s.state,
+       case when s.state not in ('waiting', 'woken') then s.value::text end, s.failures, s.origin, s.seen, s.again,
+       null, null, null,
+       case when s.origin is null then extract(epoch from now() - s.ended_at)::float8 end,
+       case when s.origin is null and s.state = 'begun' then s.last_error end
+  from (select *$journal from {schema}.step where job_id = any (%(ids)s)) s
+ order by s.job_id, s.place, s.name, s.number
+"""
+_NO_JOURNAL: Final = ", null::text as origin, null::int as seen, null::text as again"
+_SCHEDULES: Final = f"""
+select x.name, x.kind, x.payload::text from {{schema}}.schedule x
+ where x.added_at is not null and x.retired_at is null and {_WANTED} order by x.name
+"""
+
+
+class Share(NamedTuple):
+    """The jobs of one process: share *number* *of* several, up to *last_id*. Without *queues*, those of all queues."""
+
+    number: int
+    of: int
+    last_id: int
+    queues: list[str]
+    ignored: list[str]
+
+
+class StoredJob(NamedTuple):
+    """A job as its next run would get it, and its steps, which may be encrypted."""
+
+    job: ClaimedJob
+    steps: list[StoredStep]
+
+
+def _rows(conn: Connection, schema: str, text: str, **parameters: object) -> list[tuple[Any, ...]]:
+    return conn.execute(render(text, schema).encode(), parameters).fetchall()
+
+
+def _columns(conn: Connection, schema: str, table: str) -> set[str]:
+    return {row[0] for row in _rows(conn, schema, _COLUMNS, table=table)}
+
+
+def extent(conn: Connection, schema: str, queues: Sequence[str], ignored: Sequence[str]) -> tuple[int, int]:
+    """How many jobs there are to check, and the highest of their ids."""
+    [(count, last_id)] = _rows(conn, schema, _EXTENT, queues=[*queues], ignored=[*ignored])
+    return count, last_id
+
+
+def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJob]]:
+    """The jobs of *share*. Each page is read in one short snapshot."""
+    columns, after = _columns(conn, schema, "step"), 0
+    text = _STEPS.replace("$journal", "" if "origin" in columns else _NO_JOURNAL)
+    while True:
+        steps: defaultdict[int, list[StoredStep]] = defaultdict(list)
+        with conn.transaction():
+            conn.execute("set transaction isolation level repeatable read, read only")
+            jobs = [ClaimedJob(*row) for row in _rows(conn, schema, _JOBS, after=after, **share._asdict())]
+            for job_id, *row in _rows(conn, schema, text, ids=[job.id for job in jobs]) if jobs and columns else ():
+                steps[job_id].append(step_of(*row))
+        if not jobs:
+            return
+        yield [StoredJob(job, steps[job.id]) for job in jobs]
+        after = jobs[-1].id
+
+
+def added_schedules(conn: Connection, schema: str, share: Share) -> list[tuple[str, str, str]]:
+    """The name, kind and payload of each schedule that an application has added. A release defines the others anew."""
+    if "added_at" not in _columns(conn, schema, "schedule"):
+        return []
+    return _rows(conn, schema, _SCHEDULES, queues=share.queues, ignored=share.ignored)

@@ -1,0 +1,102 @@
+"""Checks a release against the jobs that wait: starts the processes that do it, and adds up what they find.
+
+Always true: jobs that no process has reported on are a problem, never a pass.
+
+Elsewhere: the command (cli/check.py).
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from supervisor.db.queries import operator as operator_sql
+from supervisor.db.queries import preflight as preflight_sql
+from supervisor.errors import HandlersFailed, SupervisorError
+from supervisor.preflight.findings import Findings, Found
+from supervisor.runtime.package import interpreter
+from supervisor.runtime.platform.cgroup import usable_cpus
+from supervisor.runtime.platform.windows import refuse_on_windows
+
+if TYPE_CHECKING:
+    from supervisor.settings import Settings
+
+_JOBS_FOR_A_PROCESS: Final = 5000
+_MOST_PROCESSES: Final = 4
+
+
+class CheckFailed(SupervisorError):
+    """The check could not be made."""
+
+    def __str__(self) -> str:
+        return f"no check: {self.args[0]}"
+
+
+def check(url: str, settings: Settings, *, queues: Sequence[str], ignored: Sequence[str], limit_s: float) -> Findings:
+    """Check the handlers of *settings* against the queued and running jobs, and against the added schedules.
+
+    Args:
+        queues: Only these; all if there is none.
+        ignored: Kinds that are left out.
+
+    Raises:
+        CheckFailed: The calls of handlers cannot be refused, or the jobs cannot be read.
+        HandlersFailed, SchemaMissing, DatabaseUnavailable, PlatformUnsupported: As their names say.
+    """
+    refuse_on_windows("a check of a release")
+    until, schema = time.monotonic() + limit_s, settings.schema_
+    patience = {"statement_timeout_s": settings.statement_timeout_s}
+    with operator_sql.connect(url, schema, connect_timeout_s=settings.connect_timeout_s, **patience) as conn:
+        jobs, last_id = preflight_sql.extent(conn, schema, queues, ignored)
+    count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
+    keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
+    asked = {"url": url, "schema": schema, "handlers": list(settings.handlers), "keys": keys, **patience}
+    findings, causes = Findings(), []
+    with ExitStack() as stack:
+        shares = [preflight_sql.Share(number, count, last_id, [*queues], [*ignored]) for number in range(count)]
+        for process, answers in [_start(stack, {**asked, "share": share}) for share in shares]:
+            if (cause := _collect(process, answers, until, findings)) is not None:
+                causes.append(cause)
+    if causes:
+        findings.add("jobs", "", Found("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
+    return findings
+
+
+def _start(stack: ExitStack, asked: dict[str, Any]) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+    scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="check-", ignore_cleanup_errors=True))
+    answers = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+    command = [interpreter(), "-m", "pg_supervisor.preflight.process"]
+    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=answers))
+    stack.callback(process.kill)
+    assert process.stdin is not None
+    process.stdin.write(json.dumps({**asked, "scratch": scratch}).encode())
+    process.stdin.close()
+    return process, answers
+
+
+def _collect(process: subprocess.Popen[bytes], answers: IO[bytes], until: float, findings: Findings) -> str | None:
+    """Add what *process* finds to *findings*. Return why it has not checked all of its share, if so."""
+    try:
+        code = process.wait(max(0.0, until - time.monotonic()))
+        cause = f"a handler has ended the check's process, with {f'signal {-code}' if code < 0 else f'code {code}'}"
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+        cause = "the time limit has passed"
+    answers.seek(0)
+    for line in answers:
+        answer = json.loads(line) if line.endswith(b"\n") else {}
+        if "problem" in answer:
+            raise CheckFailed(answer["problem"])
+        if "import" in answer:
+            raise HandlersFailed(*answer["import"])
+        if "done" in answer:
+            return None
+        if answer:
+            findings.include(answer)
+    return cause

@@ -1,0 +1,130 @@
+"""What a check of a release can find, and what to do about each. Jobs with the same finding are counted together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+LEVELS: Final = ("problem", "warning", "note")
+_EXAMPLES: Final = 5
+_MOST_GROUPS: Final = 200
+_OTHERS: Final = "other findings of this sort"
+
+
+class Rule(NamedTuple):
+    """A sort of finding: how bad it is, what a deploy would do, and the remedy."""
+
+    level: str
+    outcome: str
+    remedy: str
+
+
+RULES: Final = {
+    "kind": Rule(
+        "problem",
+        "would find no handler",
+        "keep the handler, or name the kind in `aliases` of its successor. If another service runs it: --ignore-kind",
+    ),
+    "payload": Rule(
+        "problem",
+        "would not fit the handler",
+        "give new parameters a default, and keep the old ones until these jobs are done",
+    ),
+    "key": Rule("problem", "could not be decrypted", "keep that key in SUPERVISOR_PAYLOAD_KEYS, also for the check"),
+    "step": Rule("problem", "would be dead at a stored step", "keep the old form until these jobs are done"),
+    "order": Rule(
+        "problem",
+        "would begin a step that comes instead of a stored one, or before it",
+        "if it was renamed, say so with formerly=. If it is new, skip it for older jobs, for example by job.created_at",
+    ),
+    "error": Rule(
+        "problem",
+        "would fail before they are back where they were",
+        "let the code between the steps take the values that are stored",
+    ),
+    "unchecked": Rule("problem", "were not checked", "raise --time-limit, or check fewer queues with --queue"),
+    "unknown": Rule(
+        "warning",
+        "could not be followed to their last step",
+        "move what the handler does between its steps into steps, and open clients at their first use",
+    ),
+    "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
+}
+
+
+class Found(NamedTuple):
+    """What is wrong with one job or schedule. *rule* is a key of RULES."""
+
+    rule: str
+    detail: str
+
+
+@dataclass(slots=True)
+class Group:
+    """The jobs, or the schedules, of one kind that have the same finding."""
+
+    of: str
+    kind: str
+    rule: str
+    detail: str
+    count: int = 0
+    examples: list[int | str] = field(default_factory=list)
+
+    @property
+    def level(self) -> str:
+        """One of LEVELS."""
+        return RULES[self.rule].level
+
+    @property
+    def what(self) -> str:
+        """The finding as a sentence."""
+        whose = f" of {self.kind!r}" if self.kind else ""
+        said = f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{whose} {RULES[self.rule].outcome}"
+        return f"{said}: {self.detail}" if self.detail else said
+
+    def document(self) -> dict[str, Any]:
+        """The group as data for programs."""
+        return {
+            "level": self.level, "check": self.rule, "of": self.of, "kind": self.kind, "count": self.count,
+            "examples": self.examples, "detail": self.detail, "what": self.what, "remedy": RULES[self.rule].remedy,
+        }  # fmt: skip
+
+
+@dataclass(slots=True)
+class Findings:
+    """What was checked and found."""
+
+    jobs: int = 0
+    replayed: int = 0
+    schedules: int = 0
+    _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
+
+    def add(self, of: str, kind: str, found: Found, examples: Iterable[int | str], count: int = 1) -> None:
+        """Count *found* for *count* jobs or schedules."""
+        key = (of, kind, *found)
+        if key not in self._groups and len(self._groups) >= _MOST_GROUPS:  # errors may quote the values of each job
+            key = (of, kind, found.rule, _OTHERS)
+        group = self._groups.setdefault(key, Group(*key))
+        group.count += count
+        group.examples = sorted([*group.examples, *examples])[:_EXAMPLES]
+
+    @property
+    def groups(self) -> list[Group]:
+        """The worst first, and among these the largest."""
+        return sorted(
+            self._groups.values(), key=lambda one: (LEVELS.index(one.level), -one.count, one.kind, one.detail)
+        )
+
+    def document(self) -> dict[str, Any]:
+        """Everything as data for programs."""
+        checked = {"jobs": self.jobs, "replayed": self.replayed, "schedules": self.schedules}
+        return {**checked, "findings": [group.document() for group in self.groups]}
+
+    def include(self, document: dict[str, Any]) -> None:
+        """Add what another process has put into *document*."""
+        self.jobs += document["jobs"]
+        self.replayed += document["replayed"]
+        self.schedules += document["schedules"]
+        for one in document["findings"]:
+            self.add(one["of"], one["kind"], Found(one["check"], one["detail"]), one["examples"], one["count"])

@@ -1,0 +1,152 @@
+"""Checks one share of the jobs against the handlers. A process of its own does this.
+
+    caller.py --what to check--> connect, refuse other connections, import the handlers, refuse changes of files
+              <--a line of findings for each page of jobs--
+
+Always true: nothing is changed. The one connection is read-only, and no function of a step is called.
+
+Elsewhere: jobs with steps (replay.py); the refusals (rehearsal/).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import sys
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from supervisor.db.queries import operator as operator_sql
+from supervisor.db.queries import preflight as preflight_sql
+from supervisor.db.queries.steps import readable
+from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
+from supervisor.model.finders import find
+from supervisor.model.handler import registry
+from supervisor.preflight.findings import Findings, Found
+from supervisor.preflight.replay import MOST_S, Replay
+from supervisor.rehearsal.file_changes import refuse_file_changes
+from supervisor.rehearsal.outside_calls import refuse_outside_calls
+from supervisor.rehearsal.process import read_only
+from supervisor.runtime import encryption, log
+from supervisor.runtime.platform import loops
+from supervisor.worker.registry import import_handlers
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.preflight import StoredJob
+
+_AT_ONCE: Final = 50
+
+
+def main() -> None:
+    """Read from stdin what to check, and write lines of JSON to stdout."""
+    answers = os.fdopen(os.dup(1), "w", buffering=1)
+    asked = json.load(sys.stdin)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # each job would print what it has printed before
+    try:
+        _check(asked, answers)
+    except HandlersFailed as error:
+        _say(answers, {"import": [error.module, error.traceback_text]})
+    except SupervisorError as error:
+        _say(answers, {"problem": str(error)})
+    finally:
+        answers.flush()
+    os._exit(0)  # threads of handlers that hang must not hold it up
+
+
+def _check(asked: dict[str, Any], answers: IO[str]) -> None:
+    schema, share = asked["schema"], preflight_sql.Share(*asked["share"])
+    encryption.use(asked["keys"])
+    with operator_sql.connect(
+        asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
+    ) as conn:
+        used, _ = read_only(conn)
+        refuse_outside_calls()
+        sys.path.insert(0, os.getcwd())
+        import_handlers(asked["handlers"])
+        refuse_file_changes(asked["scratch"])
+        log.configure("json", "error")
+        logging.disable()
+        if share.number == 0:
+            _say(answers, _of_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
+        # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
+        with loops.runner() if used is conn else nullcontext() as runner:
+            if runner is not None:
+                runner.get_loop().set_default_executor(ThreadPoolExecutor(10 * _AT_ONCE))
+            for page in preflight_sql.pages(conn, schema, share):
+                _say(answers, _of_jobs(page, runner).document())
+            _say(answers, {"done": True})
+            os._exit(0)
+
+
+def _of_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
+    findings = Findings(schedules=len(schedules))
+    for name, kind, payload in schedules:
+        if (found := _misfit(kind, payload)) is not None:
+            findings.add("schedules", kind, found, [name])
+    return findings
+
+
+def _misfit(kind: str, payload: str) -> Found | None:
+    """Why no handler could be called with *payload*, if that is so."""
+    if (handler := registry().get(kind) or find(kind)) is None:
+        return Found("kind", "")
+    try:
+        handler.bind(payload)
+    except PayloadInvalid as error:
+        return Found("payload", error.reason)
+    except CannotDecrypt as error:
+        return Found("key", str(error))
+    return None
+
+
+def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findings:
+    findings, replays = Findings(jobs=len(page)), []
+    for job, steps in page:
+        found = _misfit(job.kind, job.payload)
+        if found is None and steps:
+            try:
+                replays.append(Replay(job, [readable(step) for step in steps]))
+            except CannotDecrypt as error:
+                found = Found("key", str(error))
+        if found is not None:
+            findings.add("jobs", job.kind, found, [job.id])
+    findings.replayed = len(replays)
+    ends = [_alone(one) for one in replays] if runner is None else runner.run(_side_by_side(replays))
+    for replay, found in zip(replays, ends, strict=True):
+        if found is not None:
+            findings.add("jobs", replay.run.job.kind, found, [replay.run.job.id])
+    return findings
+
+
+def _alone(replay: Replay) -> Found | None:
+    try:
+        replay.perform()
+    except Exception as error:  # of a start hook
+        return replay.failure(error)
+    return replay.found()
+
+
+async def _side_by_side(replays: Sequence[Replay]) -> list[Found | None]:
+    ends: list[Found | None] = []
+    for start in range(0, len(replays), _AT_ONCE):
+        some = replays[start : start + _AT_ONCE]
+        for one in some:
+            one.store.loop = asyncio.get_running_loop()
+        tasks = [asyncio.create_task(one.perform_async()) for one in some]
+        await asyncio.wait(tasks, timeout=MOST_S + 1)  # a thread cannot be stopped
+        for replay, task in zip(some, tasks, strict=True):
+            error = task.exception() if task.done() else None
+            ends.append(replay.found() if error is None else replay.failure(error))
+    return ends
+
+
+def _say(answers: IO[str], fields: dict[str, Any]) -> None:
+    answers.write(json.dumps(fields) + "\n")
+
+
+if __name__ == "__main__":
+    main()

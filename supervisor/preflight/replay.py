@@ -1,0 +1,178 @@
+"""Runs a handler through the stored steps of one job, and says whether it would go on as it should.
+
+The engine of the workers does the matching (worker/durable/). Its store here reads the given steps and writes nothing.
+It says that it drains, so no function of a step is called, and it ends the run at the first wait.
+
+Always true: only the code between the steps runs, with its start hooks and middleware. Error hooks are not called.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from supervisor.errors import CannotDecrypt, InvalidStep
+from supervisor.inline.job_services import OneRun, without_database
+from supervisor.inline.perform import Performance
+from supervisor.model.hooks import Hooks
+from supervisor.model.steps import Waiting, is_wait
+from supervisor.preflight.findings import Found
+from supervisor.rehearsal.outside_calls import speaks_of_refusal
+from supervisor.runtime.causes import with_causes
+from supervisor.worker.durable.branches import lineages_of
+from supervisor.worker.durable.call import CANCELLED, TIMER, Call
+from supervisor.worker.durable.origin import FORGOTTEN, Origin
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.gathering import GatheredJob
+    from supervisor.db.queries.steps import StoredStep, Wait
+    from supervisor.model.claims import ClaimedJob
+    from supervisor.model.handler import Handler
+    from supervisor.model.new_job import NewJob
+    from supervisor.worker.durable.conductor import Conductor
+    from supervisor.worker.run import Run
+
+MOST_S: Final = 30.0
+_MOST_CHARS: Final = 400
+
+
+class _StoredSteps(OneRun):
+    """The steps of one job, as the database has them. *on_new* is called whenever something might begin."""
+
+    def __init__(self, steps: Sequence[StoredStep], on_new: Callable[[], None]) -> None:
+        super().__init__()
+        self._steps = steps
+        self._on_new = on_new
+        self.needs_results = False
+
+    def draining(self) -> bool:
+        """Always."""
+        self._on_new()
+        return True
+
+    async def load(self, run: Run) -> list[StoredStep]:
+        """The given steps."""
+        return list(self._steps)
+
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> NoReturn:
+        """End the run."""
+        raise Waiting
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> NoReturn:
+        """End the run."""
+        raise Waiting
+
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> NoReturn:
+        """End the run."""
+        raise Waiting
+
+    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+        """End the run: these results are too large to be in their step."""
+        self.needs_results = True
+        raise InvalidStep(run.job.kind, name, "its results are kept apart")
+
+    def connection(self) -> NoReturn:
+        """End the run at `job.transaction()`."""
+        raise Waiting
+
+    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> NoReturn:
+        """End the run at `job.transaction()`."""
+        raise Waiting
+
+
+class Replay(Performance):
+    """One run of a job with stored *steps*. Ask for `found` afterwards."""
+
+    def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
+        self.store = _StoredSteps(steps, self._look)
+        self._steps = steps
+        self._instead: Found | None = None
+        super().__init__(job, replace(without_database(self.store), rehearsal=True, undone=True))
+
+    def timeout_of(self, handler: Handler[...]) -> float:
+        """The same for all."""
+        return MOST_S
+
+    def hooks_for(self, handler: Handler[...]) -> Hooks:
+        """Those of a test, but no error hooks."""
+        needed = super().hooks_for(handler)
+        return Hooks(needed.life, needed.around, [])
+
+    @property
+    def _conductor(self) -> Conductor | None:
+        root = self.run.root
+        return root.steps.conductor if root is not None and root.is_durable else None
+
+    def _left_out(self) -> list[StoredStep]:
+        """The stored steps that have happened, may have, or wait, and that this run has not come to."""
+        conductor = self._conductor
+        taken = conductor.journal.taken if conductor is not None and conductor.loaded else ()
+        return [one for one in self._steps if _counts(one) and (one.name, one.number) not in taken]
+
+    def _look(self) -> None:
+        """Note a call that is about to begin as a new step, although its branch has not caught up."""
+        conductor = self._conductor
+        assert conductor is not None
+        new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
+        for call in new if self._instead is None else ():
+            if (stored := next((one for one in self._left_out() if _comes_after(one, call)), None)) is not None:
+                self._instead = Found("order", f"{call.name!r} would begin, and {stored.name!r} is stored")
+                return
+
+    def found(self) -> Found | None:
+        """What a deploy would do wrong with the job, if anything."""
+        error = self.exception
+        if self._instead is not None:
+            return self._instead
+        if self.store.needs_results:
+            return Found("unknown", "the results of a gather are too large to be read here")
+        if isinstance(error, InvalidStep):
+            return Found("step", self._general(f"step {_without_number(error.step)!r}: {error.reason}"))
+        if isinstance(error, CannotDecrypt):
+            return Found("key", self._general(str(error)))
+        if not (left_out := self._left_out()):
+            return None
+        if self.run.outcome is None or self.run.stop_reason is not None:
+            return Found("unknown", f"the code between its steps took more than {MOST_S:g} s")
+        if error is not None and not is_wait(error):
+            return self.failure(error)
+        conductor = self._conductor
+        if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
+            return None  # a step that has failed runs first, and may lead to the others
+        return Found("skipped", repr(left_out[0].name))
+
+    def failure(self, error: BaseException) -> Found:
+        """The finding for an *error* of the application's code."""
+        text = self._general(f"{type(error).__name__}: {error}")
+        refused = any(
+            isinstance(one, OSError) or speaks_of_refusal(str(one)) or "read-only transaction" in str(one)
+            for one in with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
+        )
+        return Found("unknown", f"a check calls and changes nothing ({text})") if refused else Found("error", text)
+
+    def _general(self, text: str) -> str:
+        """*text* as it is the same for other jobs."""
+        return re.sub(rf"(?<=retry |nswer ){self.run.job.id}\b", "ID", text.partition("\n")[0])[:_MOST_CHARS]
+
+
+def _counts(step: StoredStep) -> bool:
+    if step.kind == "branch" or step.name == TIMER or step.seen == CANCELLED or step.origin == FORGOTTEN:
+        return False
+    to_try_again = step.again in ("next", "retry") or (step.state == "begun" and step.failures > 0)
+    return not to_try_again
+
+
+def _comes_after(stored: StoredStep, call: Call) -> bool:
+    """Whether *stored* was to come after all that the branch of *call* has asked for, in that branch or below it."""
+    if stored.place <= call.branch.last_place:
+        return False
+    if stored.origin is None:
+        return True
+    branch = Origin.read(stored.origin).branch
+    return call.lineage.name in lineages_of(branch) or call.branch.tree.holder(branch) is None
+
+
+def _without_number(label: str) -> str:
+    return re.sub(r"#\d+$", "", label)

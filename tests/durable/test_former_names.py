@@ -1,0 +1,86 @@
+"""A step that was renamed finds what jobs have stored under its former names, and keeps its key."""
+
+import asyncio
+
+import pytest
+
+from supervisor import Job
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+def named(job):
+    """The name of a step and its former ones. Each run is of a later release."""
+    names = ["charge", "pay", "bill"][: job.token]
+    return {"name": names[-1], "formerly": names[:-1]}
+
+
+def test_a_loop_goes_on_under_each_new_name(stage):
+    async def order(job: Job):
+        values = []
+        for month in range(3):
+            name, formerly = named(job).values()
+            values.append(await job.step(name, stage.do, month, formerly=formerly))
+            await job.sleep(f"{name} next", DAY, formerly=[f"{one} next" for one in formerly])
+        return values
+
+    assert (stage.play(order).result, stage.effects) == (["0", "1", "2"],) * 2
+    assert stage.events == ["waiting"] * 3 + ["done"]
+
+
+def test_branches_find_their_steps_by_their_arguments(stage):
+    async def order(job: Job):
+        async def one(item):
+            name, formerly = named(job).values()
+            return await job.step(name, stage.do, item, formerly=formerly)
+
+        values = await asyncio.gather(*map(one, turned(job, "ab", "ba")))
+        await job.sleep("rest", DAY)
+        return values
+
+    assert (stage.play(order).result, sorted(stage.effects)) == (["b", "a"], ["a", "b"])
+
+
+@pytest.mark.parametrize("stored", [True, False])
+def test_a_call_that_was_lost_is_repeated_with_its_key(stage, stored):
+    keys = []
+
+    def charge(job):
+        keys.append(job.step_key())
+        if len(keys) < 3:
+            raise OSError("lost")
+
+    async def order(job: Job):
+        name, formerly = named(job).values()
+        await job.step(name, charge, job, formerly=formerly)
+
+    stage.start(order)
+    if not stored:  # as if its process had died
+        stage.conn.execute("delete from supervisor.step")
+    stage.finish().done()
+    assert (len(keys), len(set(keys))) == (3, 1)
+
+
+def test_steps_of_the_release_before_are_found_too(stage):
+    async def order(job: Job):
+        name, formerly = named(job).values()
+        values = [await job.step(name, stage.do, n, formerly=formerly) for n in range(2)]
+        await job.sleep("rest", DAY)
+        return values
+
+    stage.start(order)
+    stage.conn.execute("update supervisor.step set origin = null, seen = null")
+    assert (stage.finish().result, stage.effects) == (["0", "1"],) * 2
+
+
+@pytest.mark.parametrize("names", [("old", "new"), ("new", "old"), ("new", "other")])
+def test_a_former_name_that_is_still_in_use_is_refused(stage, names):
+    async def order(job: Job):
+        for name in names:
+            await job.step(name, stage.do, name, formerly=() if name == "old" else "old")
+
+    assert "former name" in stage.play(order).error("step")
+    assert stage.effects == [names[0]]

@@ -1,0 +1,169 @@
+"""`supervisor check` says what a real deploy then does, and changes nothing."""
+
+import json
+import socket
+from collections import defaultdict
+
+import pytest
+from cryptography.fernet import Fernet
+
+from supervisor import enqueue, signal
+from supervisor.runtime import encryption, exit_codes
+from supervisor.schedules import add_schedule
+from tests.e2e.releases import EDITS, EFFECTS, source
+from tests.e2e.test_cli import cli  # noqa: F401
+from tests.e2e.test_rehearsal import checksums
+from tests.support.service import ROOT
+from tests.support.waiting import wait_until
+
+# ruff: noqa: F811 - the fixture
+
+
+class Application:
+    """A module `shop` that is deployed and checked."""
+
+    def __init__(self, db, cli, service, place):
+        self._db, self._cli, self._service, self._place = db, cli, service, place
+        self.effects = place / "effects"
+        self.effects.touch()
+        self.env = {"PYTHONPATH": f"{ROOT}:{place}", "EFFECTS": str(self.effects), "PYTHONDONTWRITEBYTECODE": "1"}
+
+    def write(self, text):
+        (self._place / "shop.py").write_text(text)
+
+    def deploy(self):
+        return self._service(handlers="shop", processes=1, env=self.env)
+
+    def until_all_wait(self, count):
+        running = self.deploy()
+        waiting = "select count(*) from supervisor.jobs where waits_for = 'signal'"
+        self._db.wait_for(waiting, count, 90)
+        running.stop()
+
+    def check(self, *words, code=exit_codes.PROBLEMS):
+        ran = self._cli("check", "--handlers", "shop", *words, **self.env)
+        assert ran.code == code, ran
+        return ran
+
+    def found(self, *words, **options):
+        return json.loads(self.check("--json", *words, **options).out)
+
+
+@pytest.fixture
+def shop(db, cli, service, tmp_path):
+    return Application(db, cli, service, tmp_path)
+
+
+@pytest.mark.timeout(300)
+def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, shop):
+    assert [edit.check is None for edit in EDITS.values()] == [False] * 20 + [True] * 20
+    conn = db.connect()
+    jobs = {enqueue(conn, kind, {"order": n, "note": "x"}).id: (kind, n) for kind in EDITS for n in (1, 2)}
+    shop.write(source(edited=False))
+    shop.until_all_wait(len(jobs))
+    assert shop.check(code=0).out == "80 jobs (80 with steps) and 0 schedules checked: all would go on\n"
+
+    shop.write(source(edited=True))
+    before = checksums(db), shop.effects.read_text()
+    findings = shop.found()["findings"]
+    assert (checksums(db), shop.effects.read_text()) == before
+    bad = {job: one["check"] for one in findings if one["level"] != "note" for job in one["examples"]}
+    meant = {job: EDITS[kind].check for job, (kind, n) in jobs.items() if EDITS[kind].only in (None, n)}
+    assert {jobs[job]: check for job, check in bad.items()} == {jobs[job]: one for job, one in meant.items() if one}
+    assert {one["kind"] for one in findings if one["level"] == "note"} == {"stored_step_removed", "sleep_removed"}
+
+    [(deployed_at,)] = db.rows("select clock_timestamp()")
+    shop.deploy()
+    signal(conn, "go")
+    undecided = (
+        "select count(*) from supervisor.jobs j where status in ('queued', 'running') and last_error is null"
+        " and not exists (select from supervisor.step s where s.job_id = j.id and s.began_at > %s and s.signal <> 'go')"
+    )
+    wait_until(lambda: db.value(undecided, [deployed_at]) == 0, 90, "each job has ended, failed or waits anew")
+    effects = defaultdict(list)
+    for job, what in map(json.loads, shop.effects.read_text().splitlines()):
+        effects[job].append(what)
+    done = {row[0] for row in db.rows("select id from supervisor.history")}
+    right = {job for job, (kind, _) in jobs.items() if job in done and sorted(effects[job]) == EFFECTS[EDITS[kind].of]}
+    assert {jobs[job] for job in jobs.keys() - right} == {jobs[job] for job in bad}
+
+
+def test_counts_examples_remedies_filters_and_schedules(db, shop):
+    conn = db.connect()
+    shop.write("from supervisor import handler\n@handler('mail')\ndef mail(to: str): ...")
+    ids = [enqueue(conn, "mail", {"user": n}, queue="mail").id for n in range(7)]
+    enqueue(conn, "mail", {"to": "ann"})
+    enqueue(conn, "of another service")
+    add_schedule(conn, "digest:7", "mail", {"to": 7}, cron="0 3 * * *")
+    add_schedule(conn, "digest:8", "mail", {"to": "bo"}, cron="0 3 * * *")
+    said = " ".join(shop.check().out.split())
+    assert "problem 7 jobs of 'mail' would not fit the handler: to (missing), user (extra_forbidden)" in said
+    assert f"e.g. {', '.join(map(str, ids[:5]))} do give new parameters a default" in said
+    assert "1 schedule of 'mail' would not fit the handler: to (string_type) e.g. digest:7" in said
+    assert said.endswith("9 jobs (0 with steps) and 2 schedules checked")
+    rest = shop.found("--queue", "default", "--ignore-kind", "of another service", "--fail-on", "never", code=0)
+    assert (rest["jobs"], [one["of"] for one in rest["findings"]]) == (1, ["schedules"])
+
+
+WAITS = """
+import os, socket, time
+from supervisor import Job, handler, on_error
+
+@on_error
+def tell(job: Job, error: BaseException):
+    os._exit(5)
+
+@handler("waits")
+def waits(job: Job):
+    job.step("first", int)
+    BETWEEN
+    job.wait_for("go")
+"""
+
+
+def test_what_cannot_be_checked_is_never_a_pass_and_has_no_effect(db, shop, tmp_path):
+    enqueue(db.connect(), "waits")
+    shop.write(WAITS.replace("BETWEEN", "pass"))
+    shop.until_all_wait(1)
+
+    def found(between, *words, **options):
+        shop.write(WAITS.replace("BETWEEN", between))
+        [one] = shop.found(*words, **options)["findings"]
+        return one["check"], one["detail"]
+
+    with socket.create_server(("127.0.0.1", 0)) as provider:
+        provider.setblocking(False)
+        assert found(f"socket.create_connection({provider.getsockname()})", code=exit_codes.WARNINGS)[0] == "unknown"
+        with pytest.raises(BlockingIOError):
+            provider.accept()
+    assert found(f"open('{tmp_path}/written', 'w')", code=exit_codes.WARNINGS)[0] == "unknown"
+    assert not (tmp_path / "written").exists()
+    assert found("os._exit(9)") == ("unchecked", "a handler has ended the check's process, with code 9")
+    assert found("time.sleep(600)", "--time-limit", "1") == ("unchecked", "the time limit has passed")
+    shop.write("import no_such_module")
+    assert "no_such_module" in shop.check(code=exit_codes.CONFIG).err
+
+
+def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
+    key = Fernet.generate_key().decode()
+    edits = {"value_retyped": EDITS["value_retyped"], "unchanged": EDITS["unchanged"]}
+    encryption.use(key)
+    try:
+        for kind in edits:
+            enqueue(db.connect(), kind, {"order": 1})
+    finally:
+        encryption.use(None)
+    shop.write(source(edited=False, edits=edits))
+    plain, shop.env = shop.env, {**shop.env, "SUPERVISOR_PAYLOAD_KEYS": key}
+    shop.until_all_wait(2)
+    shop.write(source(edited=True, edits=edits))
+    assert [(one["kind"], one["check"]) for one in shop.found()["findings"]] == [("value_retyped", "step")]
+    shop.env = plain
+    assert [one["check"] for one in shop.found()["findings"]] == ["key", "key"]
+
+
+def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
+    db.execute("drop schema supervisor cascade")
+    shop.write("")
+    assert "migrate" in shop.check(code=exit_codes.CONFIG).err
+    assert shop.found("--if-migrated", code=0)["jobs"] == 0
