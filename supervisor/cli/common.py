@@ -29,11 +29,12 @@ if TYPE_CHECKING:
     Watch = Callable[[Parent], AbstractContextManager[object]]
 
 
-def load(defaults: Mapping[str, Any] = MappingProxyType({}), **flags: Any) -> Settings:
+def load(defaults: Mapping[str, Any] = MappingProxyType({}), *, several: bool = False, **flags: Any) -> Settings:
     """Load the settings of this command and set up logging.
 
     Args:
         defaults: What this command uses instead of the usual defaults.
+        several: Whether the command can do without a choice among several databases.
         flags: The options of the command; None means not given.
     """
     from supervisor.settings import Settings
@@ -41,6 +42,8 @@ def load(defaults: Mapping[str, Any] = MappingProxyType({}), **flags: Any) -> Se
     settings = Settings.load_with(defaults, **flags)
     set_up_log(settings)
     env_files.warn()
+    if not several:
+        settings.require_one_database()
     return settings
 
 

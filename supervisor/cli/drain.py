@@ -41,7 +41,7 @@ def drain(
     from supervisor.cli.error_report import CommandFailed
 
     refuse_on_windows("the service", "run this command in the WSL or the container where it runs")
-    settings = load(run_dir=run_dir)
+    settings = load(several=True, run_dir=run_dir)
     found = _choose(settings.run_dir, pid)
     pid, began = int(found["pid"]), time.monotonic()
     if found.get("state") != "drained":

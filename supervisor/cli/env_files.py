@@ -1,8 +1,8 @@
-"""The option --env-file, which every command has, and the warning about a `.env` that was not read.
+"""The options that every command has, --env-file and --database, and the warning about a `.env` that was not read.
 
     an option > a variable of the environment > the last file > the first file > the default
 
-The variables go into the environment of this process, so handlers, workers and all other processes inherit them.
+Both put variables into the environment of this process, so handlers, workers and all other processes inherit them.
 
 Always true: no file is read into the environment unless the option names it.
 
@@ -15,7 +15,8 @@ import os
 import re
 import sys
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -26,6 +27,8 @@ from typer.core import TyperCommand, TyperGroup
 from supervisor.errors import SettingsInvalid
 
 OPTION: Final = "--env-file"
+_DATABASE: Final = "--database"
+_DATABASE_NAME: Final = "SUPERVISOR_DATABASE_NAME"
 _USUAL: Final = Path(".env")
 _NAMED: Final = 3
 
@@ -33,24 +36,25 @@ _overruled: list[str] | None = None  # what the environment sets otherwise than 
 
 
 class CommandWithEnvFile(TyperCommand):
-    """A command that has the option. It reads the files before it runs."""
+    """A command that has the options. It reads the files before it runs."""
 
     def __init__(self, *args: Any, **given: Any) -> None:
         super().__init__(*args, **given)
-        self.params.append(_option())
+        self.params += _options()
 
     def invoke(self, ctx: Any) -> Any:
         """Read the files, then run the command."""
-        _take(ctx.meta.get(OPTION, ()))
-        return super().invoke(ctx)
+        with _chosen(ctx.meta.get(_DATABASE)):
+            _take(ctx.meta.get(OPTION, ()))
+            return super().invoke(ctx)
 
 
 class GroupWithEnvFile(TyperGroup):
-    """A group that takes the option before the name of its command."""
+    """A group that takes the options before the name of its command."""
 
     def __init__(self, *args: Any, **given: Any) -> None:
         super().__init__(*args, **given)
-        self.params.append(_option())
+        self.params += _options()
 
 
 def _note(ctx: typer.Context, paths: list[str] | None) -> None:
@@ -70,15 +74,51 @@ _EnvFile = Annotated[
 ]
 
 
+def _note_database(ctx: typer.Context, name: str | None) -> None:
+    if name is not None:
+        if not name.strip():  # an empty variable counts as not set, and the command would work on all databases
+            raise typer.BadParameter("the name is empty")
+        ctx.meta[_DATABASE] = name
+
+
+_Database = Annotated[
+    str | None,
+    typer.Option(
+        _DATABASE,
+        metavar="NAME",
+        expose_value=False,
+        callback=_note_database,
+        show_default=False,
+        help="One of the databases of SUPERVISOR_DATABASES.",
+    ),
+]
+
+
+@contextmanager
+def _chosen(name: str | None) -> Iterator[None]:
+    """Choose the database *name* for one command. A program may run several commands in its process."""
+    if name is None:
+        yield
+        return
+    before = os.environ.get(_DATABASE_NAME)
+    os.environ[_DATABASE_NAME] = name
+    try:
+        yield
+    finally:
+        del os.environ[_DATABASE_NAME]
+        if before is not None:
+            os.environ[_DATABASE_NAME] = before
+
+
 @cache
-def _option() -> Any:
-    """The option for the parser. Its class differs between releases of typer, so typer makes it."""
+def _options() -> list[Any]:
+    """The options for the parser. Their class differs between releases of typer, so typer makes them."""
     only = typer.Typer(add_completion=False)
 
     @only.command()
-    def command(env_file: _EnvFile = None) -> None: ...
+    def command(database_name: _Database = None, env_file: _EnvFile = None) -> None: ...
 
-    return typer.main.get_command(only).params[0]
+    return list(typer.main.get_command(only).params)
 
 
 def read(paths: Iterable[str], environ: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:

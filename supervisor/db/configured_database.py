@@ -20,7 +20,11 @@ def database(settings: Settings, *, migrated: bool = True) -> Iterator[str]:
 
     Args:
         migrated: Migrate the embedded database first: no deployment does that for it.
+
+    Raises:
+        SettingsInvalid: The settings list several databases, and choose none.
     """
+    settings.require_one_database()
     if settings.database_url is not None:
         yield settings.database_url.get_secret_value()
         return

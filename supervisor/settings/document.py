@@ -6,10 +6,10 @@ from typing import Final
 
 from pydantic.fields import FieldInfo
 
-from supervisor.settings.environment import BROKERS, SECRETS, WORDS, variable
+from supervisor.settings.environment import ALL_SECRETS, variable
 from supervisor.settings.fields import Fields
 
-_FILES: Final = "\n".join(f"  * `{variable(field)}_FILE`" for field in SECRETS + WORDS + BROKERS)
+_FILES: Final = "\n".join(f"  * `{variable(field)}_FILE`" for field in ALL_SECRETS)
 _HEAD: Final = f"""# Settings
 
 Each setting is an environment variable:

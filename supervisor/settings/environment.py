@@ -22,10 +22,13 @@ from supervisor.settings.quoting import plain, word
 PREFIX: Final = "SUPERVISOR_"
 SECRETS: Final = ("database_url", "listen_database_url")
 """Secrets that are addresses of databases."""
+LISTS: Final = ("databases", "listen_databases")
+"""Secrets that are lists of named addresses, one list for each of SECRETS."""
 WORDS: Final = ("dashboard_token", "dashboard_password", "payload_keys")
 """Secrets that are passwords, tokens or keys."""
 BROKERS: Final = ("outbox_url", "consume_url")
 """Secrets that are addresses of brokers. The brokers' drivers check them, because they know the schemes."""
+ALL_SECRETS: Final = SECRETS + LISTS + WORDS + BROKERS
 
 
 def variable(field: str) -> str:
@@ -68,7 +71,7 @@ _OF_THE_SERVICE: Final = re.compile(r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|M
 
 def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:
     """One line for each variable that looks like a setting but is none, with the most similar setting."""
-    known = {variable(field) for field in fields} | {variable(field) + "_FILE" for field in SECRETS + WORDS + BROKERS}
+    known = {variable(field) for field in fields} | {variable(field) + "_FILE" for field in ALL_SECRETS}
     # The first is read by the demo's handlers, the second by supervisor.testing.pytest.
     known |= {"SUPERVISOR_LAB_DATABASE_URL", "SUPERVISOR_TEST_DATABASE_URL"}
     lines = []
@@ -101,7 +104,7 @@ def read_secret_files(given: dict[str, Any], files: dict[str, str]) -> Iterator[
 
     The paths of files with addresses go into *files*, because later connections read them again.
     """
-    for field in SECRETS + WORDS + BROKERS:
+    for field in ALL_SECRETS:
         direct, by_file = variable(field), variable(field) + "_FILE"
         path = given.pop(field + "_file", None) or (os.environ.get(by_file) if field not in given else None)
         if field not in given and direct in os.environ and not meant(field, os.environ[direct]):
@@ -119,7 +122,7 @@ def read_secret_files(given: dict[str, Any], files: dict[str, str]) -> Iterator[
             continue
         if text:
             given[field] = text
-            if field in SECRETS:
+            if field in SECRETS + LISTS:
                 files[field] = path
         else:
             yield f"{by_file}={path}: the file is empty"
@@ -139,7 +142,7 @@ def explain(invalid: ValidationError, given: Mapping[str, Any], fields: Collecti
             yield f"{place} is not a setting"
         elif not place:
             yield reason
-        elif field in SECRETS + WORDS + BROKERS:
+        elif field in ALL_SECRETS:
             yield f"{variable(field)}: {reason}"
         else:
             shown = secrets.mask(plain(str(given.get(field, os.environ.get(variable(field), "")))))

@@ -106,6 +106,23 @@ class Fields(BaseSettings):
         None,
         says="`SUPERVISOR_DATABASE_URL`",
     )
+    databases: SecretStr | None = _setting(
+        "[Several databases](fleet.md), in place of `SUPERVISOR_DATABASE_URL`: "
+        "`eu=postgresql://db1/shop,us=postgresql://db2/shop`, or one on each line.",
+        None,
+        says="none",
+    )
+    listen_databases: SecretStr | None = _setting(
+        "Direct addresses for `LISTEN`, in the same form, for those of `SUPERVISOR_DATABASES` behind a pooler.",
+        None,
+        says="none",
+    )
+    database_name: str | None = _setting(
+        "Chooses one of `SUPERVISOR_DATABASES`, or names the only database. Metrics and logs carry the name, and "
+        "`migrate` gives it a range of job ids. The option is `--database`.",
+        None,
+        says="none",
+    )
     direct_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "Hosts of these addresses that look like a pooler, but give each connection a session of its own: "
         "`db.internal,proxy:6432`. Never name a pooler in transaction mode.",

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final, Self
 
 from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, model_validator
@@ -20,8 +21,11 @@ from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, m
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime import direct_hosts, encryption, secrets
+from supervisor.runtime.id_ranges import check_database_name
+from supervisor.settings.databases import parse_databases
 from supervisor.settings.environment import (
     BROKERS,
+    LISTS,
     SECRETS,
     WORDS,
     broker_secrets,
@@ -47,7 +51,7 @@ class Settings(Fields):
 
     @classmethod
     def load(cls, **flags: Any) -> Self:
-        """Load the settings of this process.
+        """Load the settings of this process. If they choose one of several databases, they are those of `of`.
 
         Args:
             flags: Values by field name. They override the environment. None means not given.
@@ -68,7 +72,7 @@ class Settings(Fields):
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
         settings._remember()
-        return settings
+        return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 
     @classmethod
     def load_with(cls, defaults: Mapping[str, Any], **flags: Any) -> Self:
@@ -81,6 +85,17 @@ class Settings(Fields):
     @classmethod
     def _check_address(cls, value: SecretStr | None) -> SecretStr | None:
         return None if value is None else SecretStr(secrets.parse(value.get_secret_value()).text)
+
+    @field_validator(*LISTS, mode="after")
+    @classmethod
+    def _check_list(cls, value: SecretStr | None) -> SecretStr | None:
+        _addresses(value)
+        return value
+
+    @field_validator("database_name", mode="after")
+    @classmethod
+    def _check_database_name(cls, value: str | None) -> str | None:
+        return None if value is None else check_database_name(value)
 
     @field_validator("schema_", mode="after")
     @classmethod
@@ -141,6 +156,7 @@ class Settings(Fields):
 
     @model_validator(mode="after")
     def _check_together(self) -> Self:
+        self._check_databases()
         if self.listen_database_url and not self.database_url:
             raise ValueError("listen_database_url is set but database_url is not: the embedded database needs neither")
         if self.lease_s < 3 * self.renew_every_s * (1 - 1e-9):
@@ -163,6 +179,44 @@ class Settings(Fields):
             raise ValueError(problem)
         self._remember()
         return self
+
+    def _check_databases(self) -> None:
+        names = self.database_names
+        for single, several in zip(SECRETS, LISTS, strict=True):
+            if names and getattr(self, single):
+                raise ValueError(
+                    f"{variable(single)} and SUPERVISOR_DATABASES are both set: put that address into "
+                    f"{variable(several)}, or unset one of them"
+                )
+        if strange := [name for name in _addresses(self.listen_databases) if name not in names]:
+            raise ValueError(f"SUPERVISOR_LISTEN_DATABASES names {strange[0]!r}, but SUPERVISOR_DATABASES does not")
+        if names and self.database_name not in (None, *names):
+            raise ValueError(f"SUPERVISOR_DATABASES has no database {self.database_name!r}: it has {', '.join(names)}")
+
+    @property
+    def database_names(self) -> tuple[str, ...]:
+        """The names of SUPERVISOR_DATABASES. Empty if these are the settings of one database."""
+        return tuple(_addresses(self.databases))
+
+    def of(self, name: str) -> Self:
+        """These settings for the database *name* of the list: with its name and its addresses, and without the list."""
+        changes: dict[str, Any] = dict.fromkeys(LISTS) | {"database_name": name}
+        for single, several in zip(SECRETS, LISTS, strict=True):
+            if address := _addresses(getattr(self, several)).get(name):
+                changes[single] = SecretStr(address)
+        if "database_url" not in changes:
+            raise KeyError(name)
+        return self.model_copy(update=changes)
+
+    def require_one_database(self) -> None:
+        """Raise SettingsInvalid if there is a list of databases, and none of them is chosen."""
+        if names := self.database_names:
+            raise SettingsInvalid(
+                [
+                    f"SUPERVISOR_DATABASES lists {', '.join(names)}, and this works on one database: choose it with "
+                    "--database NAME or SUPERVISOR_DATABASE_NAME"
+                ]
+            )
 
     @property
     def most_prefetched(self) -> int:
@@ -209,11 +263,16 @@ class Settings(Fields):
 
     def _remember(self) -> None:
         direct_hosts.use(self.direct_hosts)
-        for secret in SECRETS:
-            if value := getattr(self, secret):
-                secrets.remember(secrets.parse(value.get_secret_value()))
-                if path := self._files.get(secret):
-                    secrets.follow(path, value.get_secret_value(), lambda path: read_secret("database_url", path))
+        for single, several in zip(SECRETS, LISTS, strict=True):
+            addresses: dict[str | None, str] = dict(_addresses(getattr(self, several)).items())
+            if value := getattr(self, single):
+                addresses[self.database_name] = value.get_secret_value()
+            for name, address in addresses.items():
+                secrets.remember(secrets.parse(address))
+                if path := self._files.get(single):
+                    secrets.follow(path, address, partial(read_secret, single))
+                elif path := self._files.get(several):
+                    secrets.follow(path, address, partial(_read_listed, several, name))
         for word in WORDS:
             if value := getattr(self, word):
                 secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))
@@ -233,6 +292,9 @@ class Settings(Fields):
         for secret in SECRETS:
             value = getattr(self, secret)
             shown[secret] = secrets.mask(value.get_secret_value()) if value else None
+        for several in LISTS:
+            listed = _addresses(getattr(self, several)).items()
+            shown[several] = ",".join(f"{name}={secrets.mask(address)}" for name, address in listed) or None
         for word in WORDS:
             shown[word] = secrets.HIDDEN if getattr(self, word) else None
         for broker in BROKERS:
@@ -251,6 +313,15 @@ class Settings(Fields):
             if name == "name"
             or getattr(self, name) != field.get_default(call_default_factory=True, validated_data=self.__dict__)
         }
+
+
+def _addresses(listed: SecretStr | None) -> dict[str, str]:
+    return parse_databases(listed.get_secret_value()) if listed else {}
+
+
+def _read_listed(field: str, name: str | None, path: str) -> str:
+    """The address of *name* in the list in the file *path*. Empty if the list no longer has it."""
+    return parse_databases(read_secret(field, path)).get(name or "", "")
 
 
 def unknown_variables(environ: Mapping[str, str] = os.environ) -> list[str]:
