@@ -11,6 +11,7 @@ Elsewhere: jobs with steps (replay.py); the refusals (rehearsal/).
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import logging
 import os
@@ -70,6 +71,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         refuse_file_changes(asked["scratch"])
         log.configure("json", "error")
         logging.disable()
+        gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
             _say(answers, _of_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
