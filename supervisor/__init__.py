@@ -2,7 +2,7 @@
 
 The public names. Declaring:  handler, Handler, Job, Batch, Backoff, Cron; a handler raises Retry, Snooze,
 Unavailable or Cancel.
-Around jobs:  on_worker_start, on_worker_stop, middleware, on_error.
+Around jobs:  on_worker_start, on_worker_stop, middleware, on_error, on_enqueue.
 Programs that are meant to stay:  outlive.
 Enqueueing:  enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch, or a handler's own `.enqueue`.
 Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for, job.receive; signal, send, Found, InDoubt.

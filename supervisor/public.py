@@ -22,7 +22,7 @@ from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
 from supervisor.model.cron import Cron
 from supervisor.model.ended import Ended, FinishedStep
-from supervisor.model.hooks import middleware, on_error, on_worker_start, on_worker_stop
+from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
 from supervisor.model.steps import Found
@@ -70,6 +70,7 @@ __all__ = [
     "inbox",
     "list_jobs",
     "middleware",
+    "on_enqueue",
     "on_error",
     "on_worker_start",
     "on_worker_stop",

@@ -92,6 +92,11 @@ class Adapter(ABC):
         """In this block, code that tidies up the library's connections does not close this one."""
         yield
 
+    @contextmanager
+    def running_job(self) -> Iterator[None]:
+        """In this block, a handler runs for a job of this connection's database."""
+        yield
+
     @abstractmethod
     def run(self, operation: Operation[T]) -> T | Coroutine[Any, Any, T]:
         """Run *operation* and return its result, or a coroutine for it if `is_async`."""

@@ -17,6 +17,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from django.db import DatabaseError, connections, transaction
@@ -36,6 +37,9 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
 
 _IDENTITY: Final = "select current_database(), pg_postmaster_start_time()"
+
+drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
+"""The database whose job runs here without a worker, as in a test."""
 
 
 def adapt(conn: object) -> DjangoAdapter | None:
@@ -258,6 +262,14 @@ class DjangoAdapter(SyncAdapter):
             yield
         finally:
             self._wrapper.close = close
+
+    @contextmanager
+    def running_job(self) -> Iterator[None]:
+        outer = drained_alias.set(self._wrapper.alias)
+        try:
+            yield
+        finally:
+            drained_alias.reset(outer)
 
     def fetch(self, statement: Statement) -> Rows:
         with self._wrapper.cursor() as cursor:

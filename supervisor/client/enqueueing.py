@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack, overload
 
 from supervisor import adapters
 from supervisor.adapters.base import MAX_DOCUMENT_BYTES
+from supervisor.client.inheriting import with_inherited
 from supervisor.client.tracing import Sending, sending
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
@@ -199,6 +200,7 @@ def enqueue_batch(
         raise InvalidJob("then", f"must be a NewJob, not {type(last).__name__}")
     where, word = queue_schema(schema), _conflict_word(on_conflict)
     adapter = adapters.of(conn)
+    *listed, last = with_inherited([*listed, last])
 
     def operation() -> Operation[EnqueuedBatch]:
         answers = yield from _bulk(adapter, where, listed, last, word)
@@ -220,6 +222,7 @@ class _Client:
     ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
         """Send a job like *like*, with *payload* instead of its own."""
         where, word = queue_schema(schema), _conflict_word(on_conflict)
+        [like] = with_inherited([like])
         return adapters.of(conn).run(_one(where, like, payload, word))
 
     def many(
@@ -228,11 +231,11 @@ class _Client:
         """Send *jobs*, all or none."""
         where, word = queue_schema(schema), _conflict_word(on_conflict)
         adapter = adapters.of(conn)
-        return adapter.run(_bulk(adapter, where, jobs, None, word))
+        return adapter.run(_bulk(adapter, where, with_inherited(jobs), None, word))
 
 
 def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
-    """What `enqueue_many` does, as a part of another operation on *adapter*."""
+    """What `enqueue_many` does, as a part of another operation on *adapter*. The jobs have all their headers."""
     return _bulk(adapter, schema, jobs, None, "skip")
 
 

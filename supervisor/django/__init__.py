@@ -25,12 +25,19 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from supervisor.django.backend import Backend
     from supervisor.django.context import TaskContext
+    from supervisor.django.database import worker_database
     from supervisor.django.declaration import task
     from supervisor.django.transactions import job_atomic
 
-__all__ = ["Backend", "TaskContext", "job_atomic", "task"]
+__all__ = ["Backend", "TaskContext", "job_atomic", "task", "worker_database"]
 
-_PLACES: Final = {"Backend": "backend", "TaskContext": "context", "job_atomic": "transactions", "task": "declaration"}
+_PLACES: Final = {
+    "Backend": "backend",
+    "TaskContext": "context",
+    "job_atomic": "transactions",
+    "task": "declaration",
+    "worker_database": "database",
+}
 
 
 def __getattr__(name: str) -> Any:

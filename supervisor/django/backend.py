@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 from django.conf import settings
 from django.db import connections
@@ -29,7 +29,7 @@ from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
-from supervisor.django.database import queue_alias, queue_connection
+from supervisor.django.database import enqueue_alias
 from supervisor.django.declaration import FOR_JOBS, Task, options_of
 from supervisor.django.interface import (
     BaseTaskBackend,
@@ -39,14 +39,12 @@ from supervisor.django.interface import (
     normalize_json,
 )
 from supervisor.django.interface import Task as AnyTask
-from supervisor.django.results import new_result, read, task_of
+from supervisor.django.results import job_of, new_result, read, result_id, task_of
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import combined
 from supervisor.model.payload import encode
-
-_MOST: Final = 2**63
 
 
 class Backend(BaseTaskBackend):
@@ -70,7 +68,7 @@ class Backend(BaseTaskBackend):
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
-        """Add a job for *task*, in the current transaction on the queue's database.
+        """Add a job for *task*, in the surrounding transaction (database.py).
 
         If another job holds its unique key, the result is that of the other job.
         """
@@ -82,15 +80,17 @@ class Backend(BaseTaskBackend):
         payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
         options = self._job(task)
         try:
+            database = enqueue_alias()
+            _check_parents(task, database)
             if keys := with_braces(options):
                 options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
-            job = enqueue(queue_connection(), task.module_path, payload, **options)
+            job = enqueue(connections[database], task.module_path, payload, **options)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
-        if job.created and not _may_read(queue_alias(), queue_connection().settings_dict["USER"]):
-            result = new_result(task, job.id, payload["args"], payload["kwargs"])
+        if job.created and not _may_read(database, connections[database].settings_dict["USER"]):
+            result = new_result(task, database, job.id, payload["args"], payload["kwargs"])
         else:
-            result = self._result(job.id)
+            result = self._result(database, job.id)
         if job.created:
             result = replace(result, task=task)
             backport.send("task_enqueued", type(self), result)
@@ -102,10 +102,9 @@ class Backend(BaseTaskBackend):
         Raises:
             TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it belongs to no task.
         """
-        text = str(result_id)
-        if not (text.isascii() and text.isdecimal() and 0 < int(text) < _MOST):
+        if (job := job_of(result_id)) is None:
             raise backport.error(TaskResultDoesNotExist, result_id)
-        return self._result(int(text))
+        return self._result(*job)
 
     def check(self, **kwargs: Any) -> list[Any]:
         """The system checks of this backend."""
@@ -113,22 +112,33 @@ class Backend(BaseTaskBackend):
 
         return check_backend(self)
 
-    def _result(self, job_id: int) -> TaskResult[..., Any]:
-        found: Any = adapters.of(queue_connection()).run(tasks_sql.job(queue_schema(None), job_id))
+    def _result(self, database: str, job_id: int) -> TaskResult[..., Any]:
+        found: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))
         task = task_of(found["kind"]) if found else None
         if found is None or task is None:
             raise backport.error(TaskResultDoesNotExist, str(job_id))
-        return read(found, task, self.alias)
+        return read(found, task, self.alias, database)
 
     def _job(self, task: AnyTask[..., Any]) -> dict[str, Any]:
         """The options of a job for *task*."""
         chosen = {name: value for name, value in options_of(task).items() if name in FOR_JOBS and value is not None}
         if "after" in chosen:
-            chosen["after"] = [int(one.id) if isinstance(one, TaskResult) else one for one in chosen["after"]]
+            chosen["after"] = [_number(one) if isinstance(one, TaskResult) else one for one in chosen["after"]]
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at)
         return {**combined(chosen, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
+
+
+def _number(result: TaskResult[..., Any]) -> int:
+    return int(result.id.rpartition(":")[2])
+
+
+def _check_parents(task: AnyTask[..., Any], database: str) -> None:
+    """Raise InvalidJob if *task* is to run after one of another database."""
+    for one in options_of(task).get("after") or ():
+        if isinstance(one, TaskResult) and one.id != result_id(database, _number(one)):
+            raise InvalidJob("after", f"names the task {one.id}, which is not in the database {database!r}")
 
 
 @cache

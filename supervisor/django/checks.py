@@ -35,8 +35,7 @@ from supervisor.adapters.django import differs
 from supervisor.db.schema.migrate import Installed, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
-from supervisor.django.database import queue_alias, queue_connection
-from supervisor.django.schema import belongs
+from supervisor.django.database import belongs, queue_alias, queue_connection, worker_database
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 from supervisor.model.handler import registry
 
@@ -133,7 +132,7 @@ def _check_zones() -> list[CheckMessage]:
 
 def check_address() -> list[CheckMessage]:
     """Check that the service is on the database to which the project adds its jobs."""
-    connection = queue_connection()
+    connection = connections[worker_database() or queue_alias()]
     if connection.vendor != "postgresql" or not settings.names_database():
         return []
     from supervisor.settings import Settings
@@ -204,11 +203,9 @@ def check_backend(backend: Backend) -> list[CheckMessage]:
 
 def check_schema(app_configs: Any = None, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
     """Check what only the database knows."""
+    found = [message for alias in databases or () if belongs(alias) for message in _check_version(alias)]
     alias = queue_alias()
-    if alias not in (databases or ()) or not belongs(alias):
-        return []
-    found = _check_version(alias)
-    if _level_of_settings() is None:
+    if alias in (databases or ()) and belongs(alias) and _level_of_settings() is None:
         _check_tasks()  # they import job_atomic, and Django runs checks in any order
         with connections[alias].cursor() as cursor:
             cursor.execute("select upper(current_setting('default_transaction_isolation'))")

@@ -1,29 +1,114 @@
-"""The database with the job queue: which of the project's databases it is, its address, and its schema.
+"""Which of the project's databases has the job queue, if several have one.
 
-Always true: Django's router decides, as for every app. `db_for_write` of this app's models names the database, and
-`allow_migrate` says where `migrate` may install the schema.
+    a task is enqueued    the database of the surrounding transaction; without one, as the next line
+    anything else         what the routers say for this app's models; else the worker's database; else the default one
+    job_atomic            the worker's database
+
+Always true: `allow_migrate` says where `migrate` may install a queue. A task is not put into a queue that no service
+has ever run while the usual one has been run: it would wait there for ever.
 
 Elsewhere: installing and upgrading (db/schema/migrate.py); when that happens (migrations/, schema.py).
 """
 
 from __future__ import annotations
 
+import os
+import warnings
 from typing import Any, Final
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
+from supervisor import adapters
+from supervisor.adapters.django import drained_alias
+from supervisor.db.queries import tasks as tasks_sql
+from supervisor.db.statements import queue_schema
+from supervisor.errors import InvalidJob
+
 LABEL: Final = "supervisor"
 """The label of this app."""
+NAME_VARIABLE: Final = "SUPERVISOR_DATABASE_NAME"
+
+_served: Final[set[tuple[str, str]]] = set()  # aliases, each with the name of its database
+
+
+def worker_database() -> str | None:
+    """The alias of the database whose jobs this process runs, for your router. None in other processes.
+
+    A service has one if it was started with `--database ALIAS`. In `drain` it is that of the drain's connection.
+    """
+    alias = drained_alias.get() or os.environ.get(NAME_VARIABLE)
+    return alias if alias and alias in connections else None
 
 
 def queue_alias() -> str:
-    """The alias of the database that has the queue."""
-    if not apps.is_installed("supervisor.django"):
-        return DEFAULT_DB_ALIAS
-    return router.db_for_write(apps.get_model(LABEL, "Job"))
+    """The alias of the database that has the queue, whatever transaction the caller is in."""
+    if apps.is_installed("supervisor.django"):
+        model = apps.get_model(LABEL, "Job")
+        for one in router.routers:  # `router.db_for_write` would not say whether any of them has an opinion
+            if hasattr(one, "db_for_write") and (alias := one.db_for_write(model)):
+                return str(alias)
+    return worker_database() or DEFAULT_DB_ALIAS
 
 
 def queue_connection() -> Any:
     """This thread's connection to the database that has the queue."""
     return connections[queue_alias()]
+
+
+def belongs(alias: str) -> bool:
+    """Whether the project's router lets a queue be in the database *alias*, and that is PostgreSQL."""
+    return connections[alias].vendor == "postgresql" and bool(router.allow_migrate(alias, LABEL))
+
+
+def is_one_of_several(alias: str) -> bool:
+    """Whether the ids of jobs in *alias* have to name it. Those of the default database never do."""
+    return alias != DEFAULT_DB_ALIAS and any(other != alias and belongs(other) for other in connections)
+
+
+def enqueue_alias() -> str:
+    """The alias of the database to which a task is added now. Raises InvalidJob."""
+    usual = queue_alias()
+    depths = {one.alias: _depth(one) for one in connections.all(initialized_only=True) if one.in_atomic_block}
+    for least in (2, 1):
+        around = [alias for alias, depth in depths.items() if depth >= least]
+        if usual in around:
+            return usual
+        if len(found := [alias for alias in around if _takes_tasks(alias, usual)]) > 1:
+            both = " and ".join(map(repr, found))
+            raise InvalidJob("transaction", f"is open in {both}: let a router choose one for the app {LABEL!r}")
+        if found:
+            return found[0]
+    return usual
+
+
+def _depth(connection: Any) -> int:
+    """2 in a transaction that the application has begun, 1 in that of ATOMIC_REQUESTS alone, 0 in that of a test."""
+    blocks = sum(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    return min(2, blocks if connection.settings_dict["ATOMIC_REQUESTS"] else 2 * blocks)
+
+
+def _takes_tasks(alias: str, usual: str) -> bool:
+    if not belongs(alias) or (served := _was_served(alias)) is None:
+        return False
+    if served or not (belongs(usual) and _was_served(usual)):
+        return True
+    warnings.warn(
+        f"a task that is enqueued in a transaction of {alias!r} goes to {usual!r}, and a rollback does not undo it: no "
+        f"service has ever run the queue of {alias!r}. Start `manage.py supervisor run --database {alias}`, or let "
+        f"allow_migrate keep the app {LABEL!r} out of it",
+        RuntimeWarning,
+        stacklevel=2,
+    )
+    return False
+
+
+def _was_served(alias: str) -> bool | None:
+    """Whether a service has ever run the queue in *alias*. None if there is no queue."""
+    connection = connections[alias]
+    if (key := (alias, connection.settings_dict["NAME"])) in _served:
+        return True
+    served: Any = adapters.of(connection).run(tasks_sql.was_served(queue_schema(None)))
+    if served:
+        _served.add(key)
+    return served  # type: ignore[no-any-return]

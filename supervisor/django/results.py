@@ -23,11 +23,13 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.conf import settings
+from django.db import connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 import supervisor
 from supervisor import errors
+from supervisor.django.database import belongs, is_one_of_several, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.steps import WAITS
 
@@ -44,6 +46,21 @@ _NAME: Final = re.compile(r"\w+")
 _CLASS: Final = re.compile(r"^  class: (\S+)$", re.MULTILINE)
 
 
+def result_id(database: str, job_id: int) -> str:
+    """The id of a task's result: that of its job, after the alias of its *database* if the project has several."""
+    return f"{database}:{job_id}" if is_one_of_several(database) else str(job_id)
+
+
+def job_of(result: object) -> tuple[str, int] | None:
+    """The alias of the database and the job that the id of a *result* names. None if it can name none."""
+    database, colon, number = str(result).rpartition(":")
+    if not (number.isascii() and number.isdecimal() and len(number) < 20 and 0 < int(number) < 2**63):
+        return None
+    if not colon:
+        return queue_alias(), int(number)
+    return (database, int(number)) if database in connections and belongs(database) else None
+
+
 def task_of(kind: str) -> Task[..., Any] | None:
     """The task whose jobs have this *kind*. None if there is none: the job belongs to no task, or its code is gone."""
     try:
@@ -53,7 +70,7 @@ def task_of(kind: str) -> Task[..., Any] | None:
     return found if isinstance(found, Task) else None
 
 
-def read(job: Mapping[str, Any], task: Task[..., Any], backend: str) -> TaskResult[..., Any]:
+def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: str) -> TaskResult[..., Any]:
     """The result of *task* whose job is *job*, a document of the statement `task_job`."""
     in_step = job["waits_for"] in WAITS
     waits = not in_step and job["attempts"] == 0 and job["run_at"] > job["created_at"]
@@ -71,7 +88,7 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str) -> TaskResu
         workers[-1] = job["locked_by"]
     result: TaskResult[..., Any] = TaskResult(
         task=stored,
-        id=str(job["id"]),
+        id=result_id(database, job["id"]),
         status=_STATUS["running" if in_step else job["status"]],
         enqueued_at=moment(job["created_at"]),
         started_at=started_at,
@@ -97,6 +114,7 @@ def _changed(task: Task[..., Any], **changes: Any) -> Task[..., Any]:
 
 def new_result(
     task: Task[..., Any],
+    database: str,
     job_id: int,
     args: list[Any],
     kwargs: dict[str, Any],
@@ -109,7 +127,7 @@ def new_result(
     started_at = now if attempts else None
     return TaskResult(
         task=task,
-        id=str(job_id),
+        id=result_id(database, job_id),
         status=TaskResultStatus.RUNNING if attempts else TaskResultStatus.READY,
         enqueued_at=now if enqueued_at is None else of_project(enqueued_at),
         started_at=started_at,

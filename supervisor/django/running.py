@@ -19,6 +19,7 @@ from django.utils import timezone
 
 from supervisor.django import backport, interface
 from supervisor.django.context import TaskContext
+from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.declaration import FOR_HANDLERS, options_of
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.results import new_result
@@ -79,7 +80,8 @@ def _context(task: Task[..., Any], job: Job, result: TaskResult[..., Any]) -> tu
 
 
 def _begun(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, Any]) -> TaskResult[..., Any]:
-    return new_result(task, job.id, args, kwargs, enqueued_at=job.created_at, attempts=job.attempt)
+    database = worker_database() or queue_alias()
+    return new_result(task, database, job.id, args, kwargs, enqueued_at=job.created_at, attempts=job.attempt)
 
 
 def _plain(job: Job, value: Any) -> Any:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import AppConfig
-from django.db import connections, router
+from django.db import connections
 from django.db.migrations.exceptions import IrreversibleError
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
@@ -31,7 +31,7 @@ from supervisor.db.queries.operator import refusals
 from supervisor.db.schema import migrate
 from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
-from supervisor.django.database import LABEL
+from supervisor.django.database import LABEL, belongs
 from supervisor.errors import SchemaTooNew
 
 FIRST: Final = "0001_initial"
@@ -42,11 +42,6 @@ def install(alias: str) -> migrate.MigrationReport:
     schema = queue_schema(None)
     with refusals(schema):
         return migrate.migrate(address(connections[alias]), schema)
-
-
-def belongs(alias: str) -> bool:
-    """Whether the project's router lets the queue be in the database *alias*, and that is PostgreSQL."""
-    return connections[alias].vendor == "postgresql" and bool(router.allow_migrate(alias, LABEL))
 
 
 def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: Any) -> None:

@@ -21,7 +21,7 @@ from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
 from supervisor.adapters.writes import ends_transaction, text_of, writes
-from supervisor.django.database import queue_alias
+from supervisor.django.database import queue_alias, worker_database
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 
@@ -43,7 +43,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     """
     if job.services is None:
         raise RuntimeError(f"job {job.id} runs outside a worker: there is no transaction to finish it in")
-    alias = queue_alias()
+    alias = worker_database() or queue_alias()
     with ExitStack() as stack:
         if job.services.in_test:  # the job's transaction is a savepoint of the test's, and Django must know of it
             stack.enter_context(transaction.atomic(using=alias))

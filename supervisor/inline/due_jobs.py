@@ -217,7 +217,7 @@ class Runs:
         schema, session = self.schema, self.session
         guarded: bool = yield testing_sql.guard(self.adapter)
         performance = self.performance(job)
-        with self.adapter.kept_open() if guarded else nullcontext():
+        with self.adapter.kept_open() if guarded else nullcontext(), self.adapter.running_job():
             yield performance
         self.ended(performance)
         kept: bool = True

@@ -11,10 +11,11 @@ import asyncio
 import inspect
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+from supervisor.client.inheriting import parent_headers
 from supervisor.errors import UnknownKind
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import concerning, in_one_context, provided
@@ -80,24 +81,35 @@ class Performance:
         handler = self._prepare()
         if handler is None:
             return
-        if handler.is_async:
-            own_loop.run(self._await(handler))
-        elif self._needs_hooks(handler):
-            own_loop.run(self._call_within_hooks(handler, in_one_context(own_loop.outside)))
-        else:
-            self._call(handler)
+        with self._as_parent(handler):
+            if handler.is_async:
+                own_loop.run(self._await(handler))
+            elif self._needs_hooks(handler):
+                own_loop.run(self._call_within_hooks(handler, in_one_context(own_loop.outside)))
+            else:
+                self._call(handler)
 
     async def perform_async(self) -> None:
         """Run the handler in the current event loop. A plain handler runs in a thread."""
         handler = self._prepare()
         if handler is None:
             return
-        if handler.is_async:
-            await self._await(handler)
-        elif self._needs_hooks(handler):
-            await self._call_within_hooks(handler, in_one_context(asyncio.to_thread))
-        else:
-            await asyncio.to_thread(self._call, handler)
+        with self._as_parent(handler):
+            if handler.is_async:
+                await self._await(handler)
+            elif self._needs_hooks(handler):
+                await self._call_within_hooks(handler, in_one_context(asyncio.to_thread))
+            else:
+                await asyncio.to_thread(self._call, handler)
+
+    @contextmanager
+    def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
+        """Let the jobs that are added in the block inherit from this one. A batch handler hands on nothing."""
+        outer = parent_headers.set(self.run.job.headers if handler.batch is None else None)
+        try:
+            yield
+        finally:
+            parent_headers.reset(outer)
 
     def timeout_of(self, handler: Handler[...]) -> float | None:
         """The seconds that the run may take."""

@@ -13,10 +13,14 @@
         with tenant(job.headers["tenant"]):
             yield
 
+    @on_enqueue
+    def of_tenant() -> dict[str, str]: ...
+
     @on_error
     def report(job: Job, error: Exception) -> None: ...
 
-Each decorator registers its function in this process. A process that only enqueues jobs never calls one.
+Each decorator registers its function in this process. A process that only enqueues jobs calls only the
+hooks of `on_enqueue`.
 
 Always true: what a start hook has made reaches functions as a parameter whose default is `hook.provided`. Such a
 parameter is never part of a payload. A middleware cannot call a handler twice, because it only yields.
@@ -41,6 +45,7 @@ T = TypeVar("T")
 StopFunction = TypeVar("StopFunction", bound=Callable[..., object])
 Around = TypeVar("Around", bound=Callable[Concatenate[Job, ...], Iterator[None] | AsyncIterator[None]])
 ErrorFunction = TypeVar("ErrorFunction", bound=Callable[Concatenate[Job, Any, ...], object])
+EnqueueFunction = TypeVar("EnqueueFunction", bound=Callable[[], Mapping[str, Any] | None])
 
 START_TIMEOUT_S: Final = 60.0
 _MOST_TIMEOUT_S: Final = 86_400.0
@@ -162,11 +167,13 @@ class Hooks:
         life: The hooks of start and stop.
         around: The middleware.
         errors: What is called with failed attempts.
+        enqueues: What gives headers to new jobs.
     """
 
     life: list[Hook] = field(default_factory=list)
     around: list[Hook] = field(default_factory=list)
     errors: list[Hook] = field(default_factory=list)
+    enqueues: list[Hook] = field(default_factory=list)
 
 
 _hooks: Final = Hooks()
@@ -248,6 +255,22 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
     if hook.yields:
         raise InvalidHook(hook.name, "is a generator, so calling it would run nothing: write it without yield")
     _add(_hooks.errors, hook)
+    return fn
+
+
+def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
+    """Call a plain function whenever this process enqueues jobs. It returns headers for them, such as their tenant.
+
+    It is called once for each call that enqueues, in the caller's thread or task. A header that the job has itself
+    stays, and one whose value is None is left out. Jobs that these jobs add inherit the headers. If the function
+    raises, nothing is enqueued.
+    """
+    hook = Hook(fn)
+    if hook.yields or hook.is_async:
+        raise InvalidHook(hook.name, "must be a plain function, without async and yield: sync code enqueues too")
+    if hook.takes:
+        raise InvalidHook(hook.name, "cannot take what a start hook has made: it also runs outside of workers")
+    _add(_hooks.enqueues, hook)
     return fn
 
 

@@ -40,6 +40,7 @@ from supervisor.model.options import (
 from supervisor.model.options import MAX_TRIES as MAX_TRIES
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
 from supervisor.model.payload_bulk import Columns
+from supervisor.model.steps import INHERITED_HEADER
 from supervisor.runtime import encryption
 
 _UNCHOSEN: Final = (UsualText, UsualNumber)
@@ -125,6 +126,20 @@ class NewJob(JobFields):
             return self
         made = self._copy()
         object.__setattr__(made, "headers_json", merged)
+        return made
+
+    def inheriting(self, headers: Mapping[str, Any]) -> NewJob:
+        """Return this job with those *headers* that it lacks, and with their names, for its children.
+
+        Raises InvalidJob if they cannot be stored.
+        """
+        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        merged = {name: value for name, value in headers.items() if value is not None} | own
+        listed = own[INHERITED_HEADER] if isinstance(own.get(INHERITED_HEADER), list) else []
+        if not (names := [name for name in merged if name in headers or name in listed]):
+            return self
+        made = self._copy()
+        object.__setattr__(made, "headers_json", encode_headers({**merged, INHERITED_HEADER: sorted(names)}))
         return made
 
     def with_header(self, name: str, value: str) -> NewJob:

@@ -33,6 +33,8 @@ FIND_AFTER_S: Final = 30.0
 """How long a call whose answer was lost may still be under way, unless its step says otherwise."""
 ROUND_HEADER: Final = "supervisor-round"
 """The header that says how often a job has started afresh."""
+INHERITED_HEADER: Final = "supervisor-inherited"
+"""The header with the names of those other headers that the children of a job get too."""
 FOLLOWS_HEADER: Final = "supervisor-follows"
 """The header of a follow-up (when_dead), with the id of the job that has ended."""
 FOLLOW_UP_HEADER: Final = "supervisor-follow-up"

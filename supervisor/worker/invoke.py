@@ -28,13 +28,14 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
+from supervisor.client.inheriting import parent_headers
 from supervisor.errors import LeaseLost
 from supervisor.model import job as context
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
-from supervisor.model.steps import is_wait
+from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
@@ -93,6 +94,8 @@ class Invoker:
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
+            if INHERITED_HEADER in run.job.headers:
+                parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
             if self._django.maybe_broken:
@@ -112,6 +115,8 @@ class Invoker:
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
+            if INHERITED_HEADER in run.job.headers:
+                parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
             close_stale_connections()

@@ -69,6 +69,14 @@ def test_an_example_passes_its_tests(
 PAGES: Final = [*sorted((ROOT / "docs").glob("from-*.md")), ROOT / "docs/flask.md"]
 
 
+def test_the_page_on_tenants_shows_the_files_that_are_tested() -> None:
+    text = (ROOT / "docs/tenants.md").read_text(encoding="utf-8")
+    shown = re.findall(r"\]\(examples/(\w+)\):\n\n```python (\S+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    assert len(shown) == 2
+    for example, name, code in shown:
+        assert code in (ROOT / "docs/examples" / example / name).read_text(encoding="utf-8"), name
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_page_shows_the_files_that_are_tested(page: Path) -> None:
     text = page.read_text(encoding="utf-8")

@@ -47,6 +47,7 @@ from supervisor import (
     inbox,
     list_jobs,
     middleware,
+    on_enqueue,
     on_error,
     on_worker_start,
     on_worker_stop,
@@ -233,6 +234,11 @@ async def tests(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_enqueued(sync, send, {"user_id": 7}, count=1)
     assert_type(drain(sync), list[Ran])
     assert_type(await drain(aio, ahead=60), list[Ran])
+
+
+@on_enqueue
+def of_tenant() -> dict[str, str]:
+    return {"tenant": "acme"}
 
 
 @handler("order.undo")

@@ -34,3 +34,9 @@ def may_read(schema: str) -> Operation[bool]:
     """Whether the caller's role has the right to read jobs. A role that may only enqueue does not."""
     [row] = yield from send(schema, "select has_table_privilege({schema_literal} || '.jobs', 'select')")
     return bool(row[0])
+
+
+def was_served(schema: str) -> Operation[bool | None]:
+    """Whether a service has ever run this queue. None if there is no such queue of this release."""
+    [(exists,)] = yield from send(schema, "select to_regprocedure({schema_literal} || '.was_served()') is not null")
+    return bool((yield from send(schema, "select {schema}.was_served()"))[0][0]) if exists else None

@@ -11,6 +11,7 @@ from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_B
 from supervisor.model.steps import (
     FOLLOW_UP_HEADER,
     FOLLOWS_HEADER,
+    INHERITED_HEADER,
     MAX_ENDED_BYTES,
     MAX_MESSAGES,
     MAX_STEP_BYTES,
@@ -108,6 +109,7 @@ PLACEHOLDERS: Final = {
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
+    "inherited_header": f"'{INHERITED_HEADER}'",
     "follows_header": f"'{FOLLOWS_HEADER}'",
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
     "undone_header": f"'{UNDONE_HEADER}'",

@@ -381,6 +381,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "declare_kinds": _WORKER,
     "declared_for": ("producer", "worker"),
     "running_kinds": ("producer", "worker", "operator", "reader"),
+    "was_served": ("producer", "worker"),
     "as_declared": (),
     "filled_key": (),
     "completed": (),

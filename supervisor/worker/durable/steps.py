@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 from uuid import UUID, uuid5
 
 from supervisor.adapters.operation import drive, drive_async
+from supervisor.client.inheriting import with_inherited
 from supervisor.errors import InvalidJob, InvalidStep, MessageTimeout, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
@@ -187,6 +188,7 @@ class WorkerSteps:
             children.check(self.run, name, jobs)
         except InvalidStep as error:
             self.refuse(name, error.reason)
+        jobs = list(self._checked(name, with_inherited, jobs, self.run.job.headers))
         call = self.new_call(name, "jobs")
         call.digest = digest_of_jobs(self.run.job.id, [f"{job.kind} {job.payload_json}" for job in jobs])
         call.jobs = jobs

@@ -178,3 +178,9 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
                   where v.expires_at > clock_timestamp()
                   order by k.kind)
 $fn$;
+
+-- was_served: whether a service has ever declared its kinds here. Only a later service removes an expired set.
+create or replace function {schema}.was_served() returns boolean
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select exists (select from {schema}.handler_version)
+$fn$;

@@ -78,7 +78,8 @@ begin
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.steps || jsonb_build_object(
                    'id', d.id, 'kind', d.kind, 'status', d.status, 'reason', d.reason, 'error', d.last_error, 'payload', d.payload)),
                headers = jsonb_build_object({follows_header}, d.id) || (
-                   select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(d.headers) h where left(h.key, 11) <> 'supervisor-')
+                   select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(d.headers) h
+                    where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header})
           from unnest(v_ended, v_added) with ordinality as n (ended, added, ord)
           join {schema}.dead_letter d on d.id = n.ended
          cross join lateral {schema}.ended_steps(d.id, {max_ended_bytes} - octet_length(d.payload::text)) as s (steps)

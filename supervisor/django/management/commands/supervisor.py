@@ -3,8 +3,8 @@
     manage.py supervisor run       runs the handlers and tasks of all installed apps
     manage.py supervisor status    and so on: docs/commands.md
 
-If SUPERVISOR_DATABASE_URL is not set, the database is the project's own. If SUPERVISOR_HANDLERS is not set, the
-handlers are in the `tasks` modules of the installed apps.
+If SUPERVISOR_DATABASE_URL is not set, the database is the project's own, or the one of `--database ALIAS`. If
+SUPERVISOR_HANDLERS is not set, the handlers are in the `tasks` modules of the installed apps.
 
 Elsewhere: the commands (cli/); finding handlers (django/discovery.py).
 """
@@ -16,15 +16,17 @@ import sys
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
+from django.db import connections
 
 from supervisor.adapters.django import address
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.error_report import report
 from supervisor.django.checks import check_address
-from supervisor.django.database import queue_connection
+from supervisor.django.database import NAME_VARIABLE, belongs, queue_alias, worker_database
 from supervisor.django.settings import exported, names_database
 from supervisor.errors import SettingsInvalid
+from supervisor.runtime import exit_codes
 
 _OF_DJANGO = ("--settings", "--pythonpath")
 
@@ -39,6 +41,11 @@ class Command(BaseCommand):
         """Pass the words of the command line on as they are: the options are not Django's."""
         words = without_django(argv[2:])
         start_again_with_env_files(words)
+        try:
+            words = choose_database(words)
+        except CommandError as error:
+            self.stderr.write(str(error))
+            sys.exit(exit_codes.USAGE)
         if words[:1] in (["run"], ["doctor"]):
             for problem in check_address():
                 if not problem.is_silenced():
@@ -52,8 +59,14 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the command of call_command in this process."""
-        prepare()
-        code = run([*args, *options["words"]], "manage.py supervisor")
+        before = {name: os.environ.get(name) for name in (NAME_VARIABLE, "SUPERVISOR_DATABASE_URL")}
+        try:
+            words = choose_database([*args, *options["words"]])
+            prepare()
+            code = run(words, "manage.py supervisor")
+        finally:  # the next call may be for another database, and this process is no worker
+            for name, value in before.items():
+                os.environ.pop(name, None) if value is None else os.environ.update({name: value})
         if code:
             raise CommandError(f"supervisor ended with code {code}", returncode=code)
 
@@ -77,10 +90,26 @@ def start_again_with_env_files(words: list[str]) -> None:
     os.execve(sys.executable, again, environment | added)  # noqa: S606 - it starts only itself
 
 
+def choose_database(words: list[str]) -> list[str]:
+    """Let `--database ALIAS` choose one of the project's databases. Return the other *words*. Raises CommandError."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--database", nargs="?", const="")
+    given, others = parser.parse_known_args(words)
+    if given.database is None:
+        return words
+    if given.database not in connections or not belongs(given.database):
+        known = ", ".join(filter(belongs, connections)) or "none"
+        raise CommandError(f"--database {given.database!r} names no database with a queue. These have one: {known}")
+    os.environ[NAME_VARIABLE] = given.database
+    if names_database() and (difference := check_address()):
+        raise CommandError(f"--database {given.database}: {difference[0].msg} {difference[0].hint}")
+    return others
+
+
 def prepare() -> None:
     """Set the defaults of a project: its database, and its handlers."""
     if not names_database():
-        connection = queue_connection()
+        connection = connections[worker_database() or queue_alias()]
         if connection.vendor != "postgresql":
             raise CommandError(
                 f"the database {connection.alias!r} is {connection.vendor}, and the job queue needs PostgreSQL: change "

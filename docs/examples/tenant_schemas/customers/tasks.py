@@ -1,0 +1,21 @@
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+
+from django.db import connection
+from django_tenants.utils import schema_context
+from supervisor import Cancel, Job, middleware, on_enqueue
+
+
+@on_enqueue
+def of_tenant() -> dict[str, str]:
+    return {"schema": connection.schema_name}
+
+
+@middleware
+def in_tenant(job: Job) -> Iterator[None]:
+    with suppress(RuntimeError):  # there is no event loop
+        asyncio.get_running_loop()
+        raise Cancel("async tasks share one connection, and so its schema: write a plain function")
+    with schema_context(job.headers.get("schema", "public")):
+        yield

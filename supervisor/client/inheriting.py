@@ -1,0 +1,56 @@
+"""The headers that a job gets from where it is enqueued: from `on_enqueue` hooks, and from the job that adds it.
+
+    the job's own headers  >  what the hooks return  >  what the running job has inherited
+
+A job names its inherited headers in one more header. So its children get them at any depth, also in a worker that has
+no such hook.
+
+Always true: this is done in the caller's own thread or task, before any statement. A job that cannot get its headers is
+refused, since it would run for another tenant or for none.
+
+Elsewhere: declaring hooks (model/hooks.py); trace contexts, which may be left out (tracing.py).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
+from typing import Any, Final
+
+from supervisor.errors import InvalidHook
+from supervisor.model.hooks import hooks
+from supervisor.model.new_job import NewJob, SimilarJobs
+from supervisor.model.steps import INHERITED_HEADER
+
+parent_headers: Final[ContextVar[str | None]] = ContextVar("parent_headers", default=None)
+"""The headers, as JSON, of the job whose handler runs here. None if they hold nothing to inherit."""
+
+_HOOKS: Final = hooks().enqueues
+
+
+def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequence[NewJob]:
+    """Return *jobs* with the headers of this context. Raises InvalidJob, InvalidHook, and what a hook raises.
+
+    Args:
+        of_parent: The headers of the job that adds them, if the context may not know it.
+    """
+    of_parent = of_parent or parent_headers.get()
+    if not (_HOOKS or of_parent) or not jobs or not (headers := _of_context(of_parent)):
+        return jobs
+    if isinstance(jobs, SimilarJobs):
+        return SimilarJobs(jobs.first.inheriting(headers), jobs.payloads, jobs.keys)
+    return [job.inheriting(headers) for job in jobs]
+
+
+def _of_context(of_parent: str | None) -> dict[str, Any]:
+    """The headers to hand on. One whose value is None is not added, but is handed on if the job has it itself."""
+    parent = json.loads(of_parent) if of_parent and INHERITED_HEADER in of_parent else {}
+    names = parent.get(INHERITED_HEADER)
+    headers = {name: parent.get(name) for name in names if isinstance(name, str)} if isinstance(names, list) else {}
+    for hook in _HOOKS:
+        given = hook.fn()
+        if not isinstance(given, Mapping | None) or not all(isinstance(name, str) for name in given or ()):
+            raise InvalidHook(hook.name, f"must return headers by their names, or None, not a {type(given).__name__}")
+        headers |= {name: headers.get(name) if value is None else value for name, value in (given or {}).items()}
+    return headers

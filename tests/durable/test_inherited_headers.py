@@ -1,0 +1,135 @@
+"""Headers of `on_enqueue` hooks reach each job that is added, and its children at any depth."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+import pytest
+
+from supervisor import Batch, Ended, Job, NewJob, enqueue, enqueue_batch, enqueue_many, handler, on_enqueue
+from supervisor.errors import InvalidHook, InvalidJob
+from supervisor.model.hooks import hooks
+from tests.db.shared import shares_db
+from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+tenant = ContextVar("tenant", default=None)
+
+
+@dataclass
+class Item:
+    n: int = 0
+
+
+@pytest.fixture(autouse=True)
+def hook():
+    before, outer = list(hooks().enqueues), tenant.set("acme")
+    on_enqueue(lambda: {"tenant": tenant.get()})
+    yield
+    tenant.reset(outer)
+    hooks().enqueues[:] = before
+
+
+def headers(conn, name="tenant"):
+    rows = conn.execute("select kind, headers ->> %s from supervisor.jobs order by id", [name]).fetchall()
+    return [tuple(row) for row in rows]
+
+
+def test_every_way_of_adding_jobs_asks_the_hooks(stage):
+    @handler("k")
+    def one(n: int = 0) -> None: ...
+
+    conn = stage.conn
+    one.enqueue(conn)
+    one.enqueue_many(conn, [{"n": n} for n in range(2500)])
+    enqueue_many(conn, [NewJob("k", unique_key=f"u{n}") for n in range(30)])
+    enqueue_batch(conn, [NewJob("k")], one)
+    enqueue(conn, "k", headers={"other": 1})
+    assert headers(conn) == [("k", "acme")] * 2534
+    tenant.set("globex")
+    one.enqueue(conn)
+    one.at(headers={"tenant": "own"}).enqueue(conn)
+    tenant.set(None)
+    plain = one.enqueue(conn).id
+    assert [value for _, value in headers(conn)[-3:]] == ["globex", "own", None]
+    assert conn.execute("select headers from supervisor.job where id = %s", [plain]).fetchone() == ({},)
+
+
+@pytest.mark.parametrize("worker_has_the_hook", [True, False])
+def test_children_inherit_at_any_depth_and_nothing_else_does(stage, worker_has_the_hook):
+    @handler("leaf")
+    def leaf() -> None: ...
+
+    @handler("undo")
+    def undo(job: Job, ended: Ended) -> None:
+        with job.transaction() as conn:
+            leaf.enqueue(conn)
+
+    @handler("middle", when_dead=undo, max_attempts=1)
+    def middle(job: Job) -> None:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(job.gather, "in a thread", [leaf.new_job()]).result()
+        raise OSError("no")
+
+    @handler("many", batch=5)
+    def many(items: Batch[Item]) -> None:
+        enqueue(stage.conn, "of a batch", in_=600)
+
+    @handler("top")
+    async def top(job: Job) -> None:
+        await job.gather("parts", [leaf.new_job(), leaf.at(headers={"tenant": "other"}).new_job()])
+        await asyncio.gather(job.gather("fails", [middle.new_job()]), return_exceptions=True)
+
+    top.at(headers={"private": "x"}).enqueue(stage.conn)
+    enqueue(stage.conn, "many")
+    tenant.set(None)
+    if not worker_has_the_hook:
+        hooks().enqueues.clear()
+    stage.go()
+    enqueue(stage.conn, "afterwards")
+    assert sorted(headers(stage.conn), key=str) == [
+        ("afterwards", None), *[("leaf", "acme")] * 3, ("leaf", "other"), ("many", "acme"), ("middle", "acme"),
+        ("of a batch", None), ("top", "acme"), ("undo", "acme"),
+    ]  # fmt: skip
+    assert [kind for kind, value in headers(stage.conn, "private") if value] == ["top"]
+
+
+def test_a_handler_may_enqueue_for_other_tenants(stage):
+    @handler("leaf")
+    def leaf() -> None: ...
+
+    async def each(job: Job):
+        async def one(name):
+            tenant.set(name)
+            await job.gather(name, [leaf.new_job()])
+
+        await asyncio.gather(one("a"), one("b"))
+
+    stage.play(each).done()
+    assert sorted(value for kind, value in headers(stage.conn) if kind == "leaf") == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("function", "error"),
+    [
+        (lambda: 1 / 0, ZeroDivisionError),
+        (lambda: "acme", InvalidHook),
+        (lambda: {"tenant": object()}, InvalidJob),
+        (lambda: {"tenant": "x" * 70_000}, InvalidJob),
+    ],
+)
+def test_no_job_is_added_without_its_headers(stage, function, error):
+    on_enqueue(function)
+    with pytest.raises(error):
+        enqueue(stage.conn, "k")
+    assert headers(stage.conn) == []
+
+
+def test_an_async_hook_is_refused():
+    async def late(): ...
+
+    with pytest.raises(InvalidHook, match="plain function"):
+        on_enqueue(late)
