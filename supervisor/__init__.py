@@ -9,7 +9,7 @@ Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for, job.rece
 After a job that has ended badly:  Ended, FinishedStep, job.undo.
 When a job will run:  forecast, Forecast.
 Waiting for what a job returns:  result_of, Results, or the `.result` of an Enqueued.
-Looking at jobs:  get_job, list_jobs.  Commands:  cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
+Looking at jobs:  get_job, list_jobs, job_stack.  Commands:  cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
 Events:  publish, publish_many, NewEvent, Published; at the other end inbox.
 Running a small service in an application:  supervisor_service.
 

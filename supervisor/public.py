@@ -17,6 +17,7 @@ from supervisor.client.signals import signal
 from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
+from supervisor.control.stacks import JobStack, job_stack
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
@@ -46,6 +47,7 @@ __all__ = [
     "Job",
     "JobInfo",
     "JobList",
+    "JobStack",
     "NewEvent",
     "NewJob",
     "PartKept",
@@ -68,6 +70,7 @@ __all__ = [
     "get_job",
     "handler",
     "inbox",
+    "job_stack",
     "list_jobs",
     "middleware",
     "on_enqueue",

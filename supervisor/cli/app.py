@@ -41,6 +41,7 @@ from supervisor.cli.queues import pause, resume, set_, unset
 from supervisor.cli.relay import consume, relay
 from supervisor.cli.service import run as run_service
 from supervisor.cli.slots import slots
+from supervisor.cli.stack import stack
 from supervisor.cli.status import status
 from supervisor.cli.steps import answer, send, signal
 from supervisor.cli.story import story
@@ -109,7 +110,7 @@ for _command in _commands:
     app.command()(_command)
 app.command("try")(try_)
 jobs.command("list")(list_)
-for _command in (show, story, logs, send, answer, failures):
+for _command in (show, story, logs, stack, send, answer, failures):
     jobs.command()(_command)
 for _kind in COMMANDS:
     jobs.command(_kind.name)(command(_kind))

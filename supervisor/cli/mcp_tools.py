@@ -27,8 +27,8 @@ from supervisor.control.jobs import COMMANDS
 from supervisor.control.selection import Condition
 
 READS: Final = (
-    "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs failures", "queues list",
-    "schedules list", "needs list", "outbox status", "outbox list",
+    "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs stack", "jobs failures",
+    "queues list", "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
 CHANGES: Final = (
     *(f"jobs {one.name}" for one in COMMANDS),

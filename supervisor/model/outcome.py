@@ -276,6 +276,12 @@ class Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
         return cls(JobEvent.FAILED, f"timeout: still running after {seconds:g} s (the job's timeout)", None, "timeout")
 
+    def at(self, stack: str) -> Outcome:
+        """This outcome of a run that was stopped, with the *stack* that it had then in place of a traceback."""
+        if not stack or self.error is None:
+            return self
+        return replace(self, error=_fit(self.error.partition("\n")[0] + "\n" + stack))
+
     @classmethod
     def from_exception(cls, exc: BaseException) -> Outcome:
         """Return what *exc* means for the job. The handler raised it, or the preparation of its call."""

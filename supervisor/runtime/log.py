@@ -32,7 +32,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, MutableMapping
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import lru_cache
 from typing import Any, Final, Literal, TextIO
 
@@ -99,6 +99,11 @@ def bind(fields: FieldSource, owner: object = None) -> None:
 def owner() -> object:
     """The run to which the lines of this context belong; None outside of a job."""
     return _bound.get()[1]
+
+
+def owner_in(context: Context) -> object:
+    """What `owner` returns in *context*."""
+    return context.get(_bound, (None, None))[1]
 
 
 def copy_to(keep: Keep | None) -> None:

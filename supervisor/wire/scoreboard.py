@@ -42,6 +42,8 @@ from supervisor.wire.scoreboard_layout import (
     FLAGS,
     FLAGS_AT,
     HEADER,
+    JOINED,
+    JOINED_AT,
     KIND_BYTES,
     LEASE,
     MAGIC,
@@ -85,10 +87,10 @@ class ScoreboardFull(RuntimeError):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
+    The worker calls `claim`, `start`, `join`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
     `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
-    The parent calls `create`, `read`, `overdue`, `mark_killed`, `withdraw`, `void_claims`, `set_lease_until`,
-    `set_flags` and `fault`.
+    The parent calls `create`, `read`, `called_at`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
+    `set_lease_until`, `set_flags` and `fault`.
     """
 
     def __init__(self, fd: int, entries: int) -> None:
@@ -174,6 +176,10 @@ class Scoreboard:
     def set_deadline(self, index: int, deadline_ns: int) -> None:
         """Change what `start` has noted. It is one word, so any thread of the run may do this."""
         self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
+
+    def join(self, index: int, run: tuple[int, int], first: int) -> None:
+        """Note that this *run* (job id, token) is in one call with the run at the entry *first*."""
+        JOINED.pack_into(self._map, HEADER + index * ENTRY + JOINED_AT, *run, first)
 
     def progress(self, index: int) -> None:
         """Note that this run has stored the end of a step."""
@@ -323,6 +329,11 @@ class Scoreboard:
         """The entries of the jobs that run. This is cheap even if many others wait."""
         found = (self._entry(index) for index in self.glance().started)
         return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
+
+    def called_at(self, entry: ScoreboardEntry) -> int:
+        """The index of the entry for which the handler of this run was called. In a batch, that is the first job's."""
+        job_id, token, first = JOINED.unpack_from(self._map, HEADER + entry.index * ENTRY + JOINED_AT)
+        return int(first) if (job_id, token) == (entry.job_id, entry.token) else entry.index
 
     def read_header(self) -> ScoreboardSnapshot:
         """The same without entries. This is cheap even if the worker holds many jobs."""

@@ -38,7 +38,7 @@ _LEAST_EXIT_S: Final = 0.5
 logger = get_logger("worker")
 
 
-def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> None:
+def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
     """The function that a worker process runs; it never returns."""
     settings = config.settings
     code = exit_codes.SOFTWARE
@@ -54,7 +54,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
         metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
-        forks.keep_from_forks([sock.fileno(), *hold_on(settings.run_dir, config.parent)])
+        forks.keep_from_forks([sock.fileno(), questions.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
         programs.follow(program_marks.of_worker(config.parent, config.number))
@@ -68,7 +68,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             code = exit_codes.CONFIG
         else:
-            code = _run_loop(config, sock, board, registry())
+            code = _run_loop(config, sock, board, questions, registry())
     except BaseException:
         logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
         board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
@@ -79,14 +79,18 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard) -> 
 
 
 def _run_loop(
-    config: WorkerConfig, sock: socket.socket, board: Scoreboard, handlers: Mapping[str, Handler[...]]
+    config: WorkerConfig,
+    sock: socket.socket,
+    board: Scoreboard,
+    questions: socket.socket,
+    handlers: Mapping[str, Handler[...]],
 ) -> int:
     before = forks.descriptors()
     loop = uvloop.new_event_loop()
     asyncio.set_event_loop(loop)
     loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
     programs.use_loop(loop)
-    worker = Worker(config, sock, board, handlers)
+    worker = Worker(config, sock, board, questions, handlers)
     code = _run_until_done(loop, loop.create_task(worker.main()))
     exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
     programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))

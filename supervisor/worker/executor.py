@@ -43,6 +43,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.wire.stack_marks import MarkedCopies
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.capacity import Capacity
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
@@ -86,6 +87,10 @@ class _Expired(Exception):
 
 class _Held(Exception):
     """What the job needs is away."""
+
+
+def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
+    call(run, handler)
 
 
 class Executor:
@@ -139,6 +144,8 @@ class Executor:
         self._resumes: asyncio.TimerHandle | None = None  # set while nothing starts because threads or memory are short
         self._repeats = LogThrottle(5.0)
         self._endings: set[asyncio.Task[None]] = set()
+        self._marked_async = MarkedCopies(Executor._run_async)
+        self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
         """Let each later job begin with the context variables of the caller."""
@@ -376,12 +383,15 @@ class Executor:
             self._gather(run, handler, timeout)
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
-            run.task = task = self._loop.create_task(self._run_async(run, handler), context=self._context_of_job())
+            calling = self._marked_async[run.entry](self, run, handler)
+            run.task = task = self._loop.create_task(calling, context=self._context_of_job())
             task.add_done_callback(self._task_cut, context=self._clean_context)
         else:
             inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
-            self._threads.submit(partial(self._call_ended, run), inside, call, run, handler)
+            self._threads.submit(
+                partial(self._call_ended, run), inside, self._marked_plain[run.entry], call, run, handler
+            )
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
         """Raise _Held if *run* has to wait for what it needs."""
@@ -406,6 +416,7 @@ class Executor:
                 self._not_started(one, error)
             else:
                 one.together = together
+                self._board.join(one.entry, one.key, run.entry)
                 together.append(one)
                 self._sharing_slots += 1
         self._backlog.extendleft(reversed(kept))

@@ -14,7 +14,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.boot import run_worker
 
 
-def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard) -> None:
+def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
     """Prepare what a fork server would, wait for a config on *pipe*, and run that worker. It never returns."""
     multiprocessing.set_start_method(None, force=True)  # handlers get Python's default
     importlib.import_module("supervisor.worker.preload")
@@ -24,4 +24,4 @@ def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard) -> No
     except EOFError:  # the parent is gone
         os._exit(exit_codes.OK)
     multiprocessing.current_process().name = f"worker-{config.number}"
-    run_worker(config, sock, board)
+    run_worker(config, sock, board, questions)

@@ -217,7 +217,7 @@ def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseExceptio
     if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason == "retry" or run.finished:
         return None
     if run.stop_reason == "timeout":
-        late = TimeoutError(outcome.error).with_traceback(error.__traceback__)
+        late = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
         late.__cause__ = error
         return late
     return error if run.stop_reason is None else None
@@ -229,7 +229,10 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return run.leaves
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
-        return _lacking(run, _by_class(run, Outcome.timed_out(timeout or 0.0), TimeoutError()), TimeoutError())
+        late = Outcome.timed_out(timeout or 0.0).at(run.stack)
+        return _lacking(run, _by_class(run, late, TimeoutError()), TimeoutError())
+    if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
+        return Outcome.failed(error).at(run.stack)
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
     if isinstance(error, LeaseLost):

@@ -76,6 +76,7 @@ from supervisor.worker.progress import Progress
 from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.stack_answers import answer_questions
 from supervisor.worker.start_hooks import StartHooks
 from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.suspect_runs import isolate
@@ -109,11 +110,17 @@ class Worker:
     """One worker: it creates the parts, connects them and stops them."""
 
     def __init__(
-        self, config: WorkerConfig, sock: socket.socket, board: Scoreboard, handlers: Mapping[str, Handler[...]]
+        self,
+        config: WorkerConfig,
+        sock: socket.socket,
+        board: Scoreboard,
+        questions: socket.socket,
+        handlers: Mapping[str, Handler[...]],
     ) -> None:
         self._config = config
         self._settings = config.settings
         self._sock = sock
+        self._questions = questions
         self._board = board
         self._handlers = handlers
         self._drain_deadline: float | None = None
@@ -219,6 +226,7 @@ class Worker:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
             self._executor.adopt_context()
+        answer_questions(self._questions, self._executor.running)
         ticker = loop.create_task(self._tick(pools))
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)

@@ -35,6 +35,7 @@ from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
+from supervisor.worker.stacks import last_stack
 from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
@@ -73,6 +74,7 @@ class Run:
         "result",
         "root",
         "spent",
+        "stack",
         "started",
         "stop_reason",
         "task",
@@ -125,6 +127,8 @@ class Run:
         """
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, cancel or lease; None if it was not."""
+        self.stack = ""
+        """Where it was when its timeout or a cancel stopped it."""
         self.lost = False
         """Whether its lease was lost; then its result is dropped."""
         self.finished = False
@@ -246,6 +250,8 @@ class Run:
         An `async def` handler is cancelled. A plain handler sees it in `job.cancelled`. A call for several jobs is
         cancelled when all of them must stop. The programs that the handler has started are ended.
         """
+        if self.stop_reason is None and self.outcome is None and why in ("timeout", "cancel"):
+            self.stack = last_stack(self)  # first: the handler may leave that place as soon as it knows
         if self.stop_reason is not None or self.outcome is not None:
             return False
         self.stop_reason = why

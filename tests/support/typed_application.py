@@ -25,6 +25,7 @@ from supervisor import (
     Job,
     JobInfo,
     JobList,
+    JobStack,
     NewEvent,
     NewJob,
     PartKept,
@@ -45,6 +46,7 @@ from supervisor import (
     get_job,
     handler,
     inbox,
+    job_stack,
     list_jobs,
     middleware,
     on_enqueue,
@@ -201,6 +203,7 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(delete_jobs(sync, key="customer:7").running, int)
     assert_type((await reschedule_jobs(aio, queue="bulk", in_=60)).rescheduled, int)
     assert_type(await get_job(aio, 7), JobInfo | None)
+    assert_type(await job_stack(aio, 7, timeout=3), JobStack | None)
     assert_type(list_jobs(sync, status=["dead", "waiting"], payload_contains={"user": 7}), JobList)
     assert_type([one.steps[0].name for one in await list_jobs(aio, before=7)], list[str])
     answer_step(sync, 7, "charge", "paid")

@@ -1,23 +1,29 @@
 """The page of one job: its payload, its story, its log, its parent and children, and the possible commands."""
 
+import asyncio
+import time
 from dataclasses import asdict
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Final
 
 from supervisor.client.signals import KEPT_S
 from supervisor.control.signals import awaited
+from supervisor.control.stacks import LOOK_EVERY_S, JobStack, described
 from supervisor.control.story import steps_of, tell
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
+from supervisor.db.queries import stacks as stacks_sql
 from supervisor.db.schema.constants import TIMER_STEP
+from supervisor.errors import SupervisorError
 from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
 
@@ -31,6 +37,25 @@ _OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
 
+async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
+    """Ask where the job is, once a second for all viewers. A late answer is on the page at its next refresh."""
+    read = partial(answers.read, partial(stacks_sql.whereabouts, job_id=job_id))
+    first = found = await read()
+    if first is None:
+        return None
+    if first.alive:
+        try:
+            question = partial(answers.send, partial(stacks_sql.put_question, job_id=job_id))
+            await answers.shared(f"stack {job_id}", 1.0, question)
+        except SupervisorError as error:  # the rest of the page is right without it
+            return JobStack(job_id, first.status, first.worker, None, None, (), f"It could not be asked: {error}")
+        until, fresh = time.monotonic() + PATIENCE_S, first.now - timedelta(seconds=1)
+        while found is not None and (found.answered_at or fresh) <= fresh and time.monotonic() < until:
+            await asyncio.sleep(LOOK_EVERY_S)
+            found = await read()
+    return None if found is None else described(job_id, found)
+
+
 async def page(answers: SharedAnswers, job_id: int) -> Page:
     """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
@@ -42,6 +67,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "or SUPERVISOR_KEEP_DEAD_DAYS (dead).",
         )
     held = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None
+    stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.look(gates_sql.of_job, job_id)
     found = await answers.pool.look(operator_sql.job_steps, job_id, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
     steps = steps_of({**row, "steps": found})
@@ -60,6 +86,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
         {
             "job": row,
             "runs_on": None if held is None else held._asdict(),
+            "stack": None if stack is None else asdict(stack),
             "gate": None if gate is None else gate._asdict(),
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
@@ -73,6 +100,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
         },
         {
             "logs": logs,
+            "stack": stack,
             "most_runs": logs_sql.MOST_RUNS,
             "events": story.steps,
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),

@@ -14,7 +14,7 @@ Elsewhere: the command itself (functions/080_operate.sql); how a handler is stop
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
@@ -76,9 +76,11 @@ class Cancellations:
             await self._some.wait()
             self._some.clear()
             while self._doomed:
-                for (job_id, token), (worker, at) in list(self._doomed.items()):
-                    if time.monotonic() >= at:
-                        self._kill(worker, job_id, token)
+                due = {run: worker for run, (worker, at) in self._doomed.items() if time.monotonic() >= at}
+                asked = (worker.note_last_stacks(_started(worker, due)) for worker in set(due.values()))
+                await asyncio.gather(*asked)
+                for run, worker in due.items():
+                    self._kill(worker, *run)
                 await asyncio.sleep(_LOOK_EVERY_S)
 
     async def look(self) -> None:
@@ -116,7 +118,7 @@ class Cancellations:
             self._some.set()
 
     def _kill(self, worker: WorkerProcess, job_id: int, token: int) -> None:
-        entry = _held(worker, job_id, token)
+        entry = _held(worker, job_id, token) if worker.alive else None
         if entry is None or worker.state is ProcessState.KILLED:
             del self._doomed[job_id, token]
             return
@@ -135,6 +137,11 @@ class Cancellations:
             did="killed its worker; the job is cancelled, and those that ran beside it are queued again, uncharged",
         )
         worker.kill("cancel")
+
+
+def _started(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:
+    """Return the entries of those *runs* that go on in *worker*."""
+    return [entry for entry in worker.board.started() if (entry.job_id, entry.token) in runs] if worker.alive else []
 
 
 def _held(worker: WorkerProcess, job_id: int, token: int) -> ScoreboardEntry | None:

@@ -5,6 +5,7 @@
     lanes, own_marks        where workers start to read
     queue_settings          paused queues and limits
     cancellations           running jobs that an operator has cancelled
+    stack_questions         people who ask where a running job is
     heartbeat, throttle     whether this service wants notifications
 
 Elsewhere: the workers (parent/workers); how lost jobs are found again (parent/maintenance/sweeper.py).
@@ -25,6 +26,7 @@ from supervisor.parent.dispatch.notifications import Notifications
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.queue_settings import KnownQueues
+from supervisor.parent.dispatch.stack_questions import StackQuestions
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import Degraded
 from supervisor.parent.parts import Parts
@@ -98,6 +100,10 @@ class Dispatch:
             idle=common.idle,
             heartbeat=self.heartbeat,
         )
+        self._stacks = StackQuestions(
+            links, settings, periodic=periodic, workers=workers.fleet.living, health=common.health
+        )
+        self.notifications.on_stack.add(self._stacks.heard)
         self._listening = ListenStatus(
             settings.listen_database_url.get_secret_value() if settings.listen_database_url else common.database_url,
             settings,
@@ -124,6 +130,7 @@ class Dispatch:
         start("kinds", self._common.kinds.run)
         start("cancels", self._cancellations.look)
         start("cancels", self._cancellations.run)
+        start("stacks", self._stacks.run)
         if self._common.settings.wake:
             start("listen", self._listening.run)
             start("floods", self._throttle.run)
@@ -233,6 +240,7 @@ class Dispatch:
     def _listening_lost(self) -> None:
         self._common.idle.work()
         self._cancellations.look_now()
+        self._stacks.look_now()
 
     def _listening_again(self) -> None:
         self._cancellations.look_now()

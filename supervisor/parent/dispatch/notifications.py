@@ -6,6 +6,7 @@
                                     --kinds-----> parent/kinds.py, which asks for the kinds of other services
                                     --gate------> parent/maintenance/gates.py
                                     --look------> parent/reporting/activity.py
+                                    --stack-----> stack_questions
                                     --slots-----> heartbeat, which learns the slots of the workers
 
 Always true: a notification that cannot be read is counted and ignored, because any client of the database can send one.
@@ -67,6 +68,8 @@ class Notifications:
         """Called when jobs at gates must be checked, with the time of the note about them (epoch seconds)."""
         self.on_look: Callbacks[[float]] = Callbacks()
         """Called when a person watches what workers run, with the seconds for which this is valid."""
+        self.on_stack: Callbacks[[int]] = Callbacks()
+        """Called with the id of a job when somebody asks where it is."""
 
     def heard(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
@@ -80,11 +83,13 @@ class Notifications:
         metrics().notices.inc()  # last, since a job may be waiting
 
     def _act_on(self, message: dict[str, Any]) -> None:
-        # Older releases get these notifications too. They take "look", "kinds", "schedules" and "slots" for the
-        # cancellation of no job, and "gate" for a job of a queue without a name. Anything that is added here must be as
-        # harmless to them.
+        # Older releases get these notifications too. They take "look", "stack", "kinds", "schedules" and "slots" for
+        # the cancellation of no job, and "gate" for a job of a queue without a name. Anything that is added here must
+        # be as harmless to them.
         if "look" in message:
             self.on_look(float(message["look"]))
+        elif "stack" in message:
+            self.on_stack(int(message["stack"]))
         elif "schedules" in message:
             pass  # every notification already wakes CronRunner from its idle wait
         elif "kinds" in message:

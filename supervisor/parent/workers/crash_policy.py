@@ -30,7 +30,7 @@ jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
@@ -47,11 +47,13 @@ class Death:
         caused: None if the worker died by itself. Otherwise why it was ended or left: deadline, cancel, drain, fence,
             recycle, or fault (an error in the worker's own code, which a job may or may not have caused).
         trace: What the interpreter wrote as it died: where each thread was.
+        stacks: Where the runs were for which it was killed, by job and token.
     """
 
     why: str
     caused: str | None = None
     trace: str = ""
+    stacks: Mapping[tuple[int, int], str] = field(default_factory=dict)
 
 
 def judge(board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float) -> list[Settlement]:
@@ -70,10 +72,11 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return Outcome(entry.event, entry.error, entry.delay, entry.reason)
     if entry.phase is not Phase.STARTED:
         return Outcome(JobEvent.RELEASED, reason="neighbour_died")
+    stack = death.stacks.get((entry.job_id, entry.token), "")
     if entry.cancelled:
-        return Outcome(JobEvent.INTERRUPTED, f"cancelled: did not stop in time; {death.why}", reason="cancel")
+        return Outcome(JobEvent.INTERRUPTED, f"cancelled: did not stop in time; {death.why}", reason="cancel").at(stack)
     if entry.killed:
-        return Outcome(JobEvent.FAILED, f"timeout: did not stop in time; {death.why}", None, "timeout")
+        return Outcome(JobEvent.FAILED, f"timeout: did not stop in time; {death.why}", None, "timeout").at(stack)
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     if death.caused not in (None, "fault"):

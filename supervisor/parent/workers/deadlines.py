@@ -2,7 +2,8 @@
 all slots.
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
-The scoreboard is marked before that, so that the recovery charges this job and no other.
+Before that the worker is asked where the job is, and the scoreboard is marked, so that the recovery charges this job
+and no other.
 
 Elsewhere: the unstarted jobs of a blocked worker are given back (unstarted_jobs.py).
 """
@@ -18,7 +19,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
-from supervisor.wire.scoreboard import Glance
+from supervisor.wire.scoreboard import Glance, ScoreboardEntry
 
 LOOK_EVERY_S: Final = 0.1
 _REST_S: Final = 0.25  # while no worker holds a job
@@ -26,6 +27,10 @@ BLOCKED_AFTER_S: Final = 1.5
 STARVED_AFTER_S: Final = 5.0
 
 log = get_logger("deadlines")
+
+
+def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
+    return [] if worker.state is ProcessState.KILLED else worker.board.overdue(to_ns(time.monotonic()), glance.started)
 
 
 class Deadlines:
@@ -51,17 +56,22 @@ class Deadlines:
         """Watch until cancelled."""
         while True:
             some = False
+            late = []
             for worker in list(self._workers()):
                 glance = worker.board.glance()
                 some = some or glance.holds_jobs
-                self._overdue(worker, glance)
+                if overdue := _overdue(worker, glance):
+                    late.append(self._kill(worker, overdue))
                 self._blocked(worker)
                 self._starved(worker, glance)
+            if late:
+                await asyncio.gather(*late)
             await asyncio.sleep(LOOK_EVERY_S if some else _REST_S)
 
-    def _overdue(self, worker: WorkerProcess, glance: Glance) -> None:
-        overdue = worker.board.overdue(to_ns(time.monotonic()), glance.started)
-        if not overdue or worker.state is ProcessState.KILLED:
+    async def _kill(self, worker: WorkerProcess, overdue: list[ScoreboardEntry]) -> None:
+        await worker.note_last_stacks(overdue)
+        overdue = _overdue(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
+        if not overdue:
             return
         for entry in overdue:
             worker.board.mark_killed(entry.index)

@@ -289,7 +289,7 @@ class Fleet:
         why = say_death(worker.number, worker.pid, code, oom=ooms > self._ooms, ahead=ahead)
         if worker.boot_failure is not None and worker.boot_failure.reason:
             why += f": {worker.boot_failure.reason}"
-        death = Death(why, caused, worker.board.fault())
+        death = Death(why, caused, worker.board.fault(), worker.last_stacks)
         self._ooms = ooms
         if orderly and code == exit_codes.CUT and self._stopping:
             self.cut += 1

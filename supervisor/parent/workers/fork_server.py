@@ -3,7 +3,7 @@
 A process with an event loop, sockets, TLS sessions and threads cannot be forked safely. Python's fork server is a clean
 process with one thread, which has imported the worker's code and the handlers. Each worker is a fork of it and takes
 about ten milliseconds. It shares the fork server's memory copy-on-write, and gets no descriptor of the parent but its
-own socket and scoreboard.
+own sockets and scoreboard.
 
     parent --request--> fork server --fork--> worker
        ^                     |

@@ -48,12 +48,16 @@ class SpawnFailed(Exception):
 
 
 class Spawned:
-    """A started worker: its pid, the parent's ends of its socket and scoreboard, and a watch for its end."""
+    """A started worker: its pid, the parent's ends of its sockets and scoreboard, and a watch for its end."""
 
-    def __init__(self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard) -> None:
+    def __init__(
+        self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard, questions: socket.socket
+    ) -> None:
         self.pid: int = process.pid
         self.sock = sock
         self.board = board
+        self.questions = questions
+        """The socket on which it says where its jobs are."""
         self._process = process
         self._handle = handle
         self._watched = False
@@ -101,8 +105,13 @@ class Spawned:
         """Send a signal. Does nothing if the process is gone."""
         self._handle.signal(number)
 
+    def signal_thread(self, number: int, thread: int) -> None:
+        """Send a signal that this thread handles, where the system can do that."""
+        self._handle.signal_thread(number, thread)
+
     def close(self) -> None:
         """Close the descriptors. Call this once the process is gone."""
+        self.questions.close()
         self.board.close()
         self._handle.close()
         with contextlib.suppress(ValueError):
@@ -183,17 +192,20 @@ class Spawner(abc.ABC):
         """End that process. The workers live on, and the next spawn starts another one."""
 
 
-def start(make: Callable[[socket.socket, Scoreboard], BaseProcess], entries: int, *, child: bool = False) -> Spawned:
-    """Start the process that *make* returns for a socket and a scoreboard.
+def start(
+    make: Callable[[socket.socket, Scoreboard, socket.socket], BaseProcess], entries: int, *, child: bool = False
+) -> Spawned:
+    """Start the process that *make* returns for a channel, a scoreboard and a socket for stacks.
 
     Args:
         child: Whether it is a child of this process, and not of a fork server.
     """
     board = Scoreboard.create(entries)
     ours, theirs = open_pair()
+    asking, asked = socket.socketpair()
     try:
         with _no_main_module():
-            process = make(theirs, board)
+            process = make(theirs, board, asked)
             process.start()
         # `Spawned` watches for the end of the process. If it stayed registered, multiprocessing would take its exit
         # code at the next start, in this thread.
@@ -203,12 +215,14 @@ def start(make: Callable[[socket.socket, Scoreboard], BaseProcess], entries: int
         handle = ProcessHandle(pid, process.is_alive if child else None)
     except BaseException:
         ours.close()
+        asking.close()
         board.close()
         raise
     finally:
         theirs.close()
+        asked.close()
     board.close_fd()
-    return Spawned(process, handle, ours, board)
+    return Spawned(process, handle, ours, board, asking)
 
 
 def _discard(forked: asyncio.Future[Spawned]) -> None:

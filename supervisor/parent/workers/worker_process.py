@@ -4,12 +4,17 @@ Its state changes by the table in worker_states.py. Its messages arrive over its
 does, and its handle when it ends.
 """
 
+import asyncio
+import contextlib
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Final
 
 from supervisor.metrics import OTHER
+from supervisor.model.stacks import for_error
 from supervisor.parent.workers.spawning import Spawned
+from supervisor.parent.workers.stack_reader import StackReader
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.channel import Channel
@@ -28,7 +33,11 @@ from supervisor.wire.messages import (
     Stop,
     Wake,
 )
-from supervisor.wire.scoreboard import ScoreboardSnapshot
+from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSnapshot
+
+_LAST_WORDS_S: Final = 0.2
+_LONGEST_DELAY_S: Final = 0.8
+"""By so much, a kill may be later than its deadline."""
 
 
 class WorkerProcess:
@@ -74,6 +83,9 @@ class WorkerProcess:
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
         self._spawned = spawned
         self.board = spawned.board
+        self.stacks = StackReader(spawned.questions, spawned.board, spawned.signal_thread)
+        self.last_stacks: dict[tuple[int, int], str] = {}
+        """Where the runs were for which it is killed, by job and token."""
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
 
@@ -111,6 +123,22 @@ class WorkerProcess:
     def snapshot(self) -> ScoreboardSnapshot:
         """Read its scoreboard."""
         return self.board.read()
+
+    def runs(self, entry: ScoreboardEntry) -> bool:
+        """Return whether the run of *entry*, which was read earlier, still goes on."""
+        started = self.board.started() if self.alive else ()
+        return any((one.job_id, one.token) == (entry.job_id, entry.token) for one in started)
+
+    async def note_last_stacks(self, entries: Iterable[ScoreboardEntry]) -> None:
+        """Ask where these runs are, before it is killed for them. It may have ended when this returns."""
+
+        async def note(entry: ScoreboardEntry) -> None:
+            if (seen := await self.stacks.read(entry, patience_s=_LAST_WORDS_S)) is not None:
+                self.last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_LONGEST_DELAY_S):
+                await asyncio.gather(*map(note, entries))
 
     def sessions(self) -> list[int]:
         """Return the sessions that hold its leases. If there are two, it is changing from the first to the second."""
@@ -151,6 +179,7 @@ class WorkerProcess:
     def gone(self) -> None:
         """Note that it has exited. Its scoreboard stays readable until `close`."""
         self.channel.finish()
+        self.stacks.close()
         self.happened(Happened.GONE)
         self.hungry = False
 

@@ -36,6 +36,7 @@ from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
 from supervisor.worker.durable.rest import awaits_thread
 from supervisor.worker.durable.streams import trying
+from supervisor.worker.durable.watch import follow
 from supervisor.worker.frameworks import atomic_blocks
 
 if TYPE_CHECKING:
@@ -243,7 +244,7 @@ class Invocation(NamedTuple):
             by_others = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
             if by_others or not is_out_of_time():
                 raise
-            raise StepTimeout(call.label, seconds) from stopped  # by job.raise_if_cancelled()
+            raise _too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
 
     async def _in_time(self, work: Awaitable[Any]) -> Any:
         """Await *work*, and cancel it when the time of the try is used up."""
@@ -256,7 +257,8 @@ class Invocation(NamedTuple):
         except TimeoutError as error:
             if not limit.expired():
                 raise
-            raise StepTimeout(self.of.call.label, seconds) from error.__cause__ or error.__context__
+            stopped = error.__cause__ or error.__context__
+            raise _too_late(self.of.call, seconds, stopped) from stopped
 
     async def _in_task(self) -> Any:
         """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
@@ -307,6 +309,16 @@ class Invocation(NamedTuple):
             self.of.returned(value, self.began)
         conductor.notes.add(self.of.call)
         conductor.poke()
+
+
+def _too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepTimeout:
+    """The error of a try that was *stopped*. Its traceback leads to the line at which the function was."""
+    trace = link = None if stopped is None else stopped.__traceback__
+    while link is not None and link.tb_next is not None:
+        if link.tb_next.tb_next is None and link.tb_next.tb_frame.f_code is follow.__code__:
+            link.tb_next = None  # that has only passed the cancellation on
+        link = link.tb_next
+    return StepTimeout(call.label, seconds).with_traceback(trace)
 
 
 def is_out_of_time() -> bool:

@@ -146,7 +146,7 @@ class BranchStates:
     def _stack(self, branch: Branch) -> list[FrameType]:
         """The frames of *branch*, the innermost last."""
         if branch.task is not None:
-            return [frame for link in _chain(branch.coroutine) if (frame := _frame(link)) is not None]
+            return coroutine_frames(branch.coroutine)
         innermost = self._frames.get(branch.thread or 0)
         return [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
 
@@ -226,7 +226,7 @@ class BranchStates:
 
     @cached_property
     def _frames(self) -> dict[int, FrameType]:
-        return _current_frames()
+        return current_frames()
 
     @cached_property
     def _threads(self) -> set[int | None]:
@@ -237,7 +237,7 @@ class BranchStates:
         return Counter(one.pool for one in self._all if one.thread is not None)
 
 
-def _current_frames() -> dict[int, FrameType]:
+def current_frames() -> dict[int, FrameType]:
     """The innermost frame of each thread.
 
     Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
@@ -251,6 +251,11 @@ def _current_frames() -> dict[int, FrameType]:
         finally:
             if collects:
                 gc.enable()
+
+
+def coroutine_frames(coroutine: Any) -> list[FrameType]:
+    """The frames of the suspended *coroutine* and of those that it awaits, the innermost last."""
+    return [frame for link in _chain(coroutine) if (frame := _frame(link)) is not None]
 
 
 def awaits_thread(coroutine: Any) -> bool:

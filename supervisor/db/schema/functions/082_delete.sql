@@ -134,6 +134,7 @@ begin
     delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
      where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids) and x.call_id is not null));
     delete from {schema}.run_log l where l.job_id = any (v_ids);
+    delete from {schema}.stack s where s.job_id = any (v_ids);
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     delete from {schema}.need_job w where w.job_id = any (v_ids);
     delete from {schema}.unique_hold u where u.job_id = any (v_ids);

@@ -153,6 +153,7 @@ begin
     v_total := v_total + v_count;
     v_total := v_total + {schema}.prune_signals(p_limit) + {schema}.prune_messages(p_limit) + {schema}.prune_streams(p_limit);
     perform {schema}.prune_sites(p_limit);
+    delete from {schema}.stack s where s.at < clock_timestamp() - interval '1 minute';
     delete from {schema}.awaited a where a.until < clock_timestamp();
     delete from {schema}.waiting w where not exists (
         select from {schema}.parent p where p.id = w.parent and p.expires_at > clock_timestamp());

@@ -1,0 +1,39 @@
+"""`supervisor jobs stack`: prints where a running job is."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
+
+
+def stack(
+    job_id: JobId,
+    timeout: Annotated[float, typer.Option(min=0.1, max=3600, help="Wait so many seconds for an answer.")] = 10.0,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Show the line that a running job is at, with the calls that led there. The job does not notice it."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import CommandFailed
+    from supervisor.cli.jobs import no_such_job
+    from supervisor.control.stacks import job_stack
+
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        found = job_stack(conn, job_id, timeout=timeout, schema=settings.schema_)
+    if found is None:
+        raise no_such_job(job_id, settings.schema_)
+    if not found.stacks:
+        raise CommandFailed(f"no stack of job {job_id}. {found.note}")
+    if as_json:
+        output.print_json(asdict(found))
+        return
+    parts = [f"job {job_id} runs on {found.worker} (pid {found.pid})", found.note, *map(str, found.stacks)]
+    for line in "\n\n".join(filter(None, parts)).split("\n"):
+        output.console().print(output.clean(line), markup=False, highlight=False, soft_wrap=True)

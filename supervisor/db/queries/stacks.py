@@ -1,0 +1,56 @@
+"""The statements about where running jobs are: questions and answers.
+
+Elsewhere: the table (schema/functions/056_stacks.sql).
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from supervisor.db.fetch import rows
+from supervisor.db.sending import ask, moment, send
+
+if TYPE_CHECKING:
+    from psycopg import AsyncConnection
+
+    from supervisor.adapters.operation import Operation
+
+
+class Whereabouts(NamedTuple):
+    """A job's state, its worker and supervisor if it runs, and the latest answer (JSON text) about this run."""
+
+    status: str
+    worker: str | None
+    version: str | None
+    alive: bool
+    now: datetime
+    answered_at: datetime | None
+    answer: str | None
+
+
+def put_question(schema: str, job_id: int) -> Operation[None]:
+    """Ask the job's supervisor. It hears of that at the commit."""
+    yield from ask(schema, "ask_stack", id=job_id)
+
+
+def whereabouts(schema: str, job_id: int) -> Operation[Whereabouts | None]:
+    """What is known now; None if there is no such job."""
+    for status, worker, version, alive, now, at, answer in (yield from ask(schema, "stack_of", id=job_id)):
+        return Whereabouts(status, worker, version, alive, datetime.fromisoformat(now), moment(at), answer)
+    return None
+
+
+def pause(schema: str, seconds: float) -> Operation[None]:
+    """Wait in the server, which works with every library and through poolers."""
+    yield from send(schema, "select 1 from pg_sleep(%s::float8)", seconds)
+
+
+async def open_questions(conn: AsyncConnection[Any], schema: str, *, most: int) -> list[int]:
+    """The ids of the jobs about which somebody waits for an answer."""
+    return [job_id for (job_id,) in await rows(conn, schema, "open_stack_questions", most=most)]
+
+
+async def store(conn: AsyncConnection[Any], *, schema: str, run: tuple[int, int], answer: str) -> None:
+    """Store *answer* (JSON text) about a *run*: the id of its job, and its token."""
+    await rows(conn, schema, "store_stack", id=run[0], claims=run[1], answer=answer)

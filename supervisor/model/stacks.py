@@ -1,0 +1,149 @@
+"""Where a running job is: the stacks of its handler, and of the tasks and threads that work for it.
+
+Always true: a stack has files, lines, functions and source text, and no value of a variable.
+
+Elsewhere: reading them (worker/stacks.py, parent/workers/stack_reader.py); asking for them (control/stacks.py); the
+place by which failures are grouped (db/schema/functions/058_failures.sql).
+"""
+
+from __future__ import annotations
+
+import linecache
+import os
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from supervisor.runtime.secrets import mask
+
+MOST_STACKS: Final = 20
+_MOST_FRAMES: Final = 40
+_MOST_CHARS: Final = 200
+_MOST_IN_ERROR: Final = 6000
+_PACKAGE: Final = str(Path(__file__).parents[1]) + os.sep
+_INSTALLED: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "<frozen")
+
+Position = tuple[str, int, str]
+"""A file, a line and a function."""
+
+
+@dataclass(frozen=True, slots=True)
+class StackFrame:
+    """One call in a stack. *code* is the text of the line, as its file has it now."""
+
+    file: str
+    line: int
+    function: str
+    code: str
+
+    def __str__(self) -> str:
+        return f'  File "{self.file}", line {self.line}, in {self.function}' + (self.code and f"\n    {self.code}")
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """The calls of one task or thread, the innermost last.
+
+    Attributes:
+        of: handler; task or thread, if it works for the handler; or unknown, if it may be another job's.
+        count: How many tasks or threads are at this same place.
+    """
+
+    of: str
+    frames: tuple[StackFrame, ...]
+    count: int = 1
+
+    @property
+    def title(self) -> str:
+        """Whose it is, in words."""
+        if self.of == "unknown":
+            return "A task or thread of this job or of another one in its worker"
+        if self.of == "handler":
+            return "The handler"
+        return f"A {self.of} of the job" if self.count == 1 else f"{self.count} {self.of}s of the job"
+
+    @property
+    def at(self) -> StackFrame:
+        """The innermost frame of the application's code, or else the innermost one."""
+        return next((one for one in reversed(self.frames) if not _is_installed(one.file)), self.frames[-1])
+
+    def __str__(self) -> str:
+        return "\n".join([f"{self.title} (most recent call last):", *map(str, self.frames)])
+
+
+def gathered(found: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
+    """Make stacks of what was *found*: whose each is, and its positions with the innermost last.
+
+    The handler comes first, and equal ones are counted. The queue's own frames are left out, and so are tasks and
+    threads that are in no code of the application.
+    """
+    counted: Counter[tuple[str, tuple[Position, ...]]] = Counter()
+    for of, positions in found:
+        kept = [one for one in positions if not _is_ours(one[0])]
+        first = next((index for index, one in enumerate(kept) if not _is_installed(one[0])), None)
+        if first is not None:
+            counted[of, tuple(kept[first:][-_MOST_FRAMES:])] += 1
+        elif of == "handler" and positions:
+            counted[of, tuple((kept or positions)[-_MOST_FRAMES:])] += 1
+        elif any("-packages/" in file for file, *_ in kept) and not _has_own_code(counted):
+            counted[of, tuple(kept[-_MOST_FRAMES:])] += 1
+    ordered = sorted(counted, key=lambda one: (one[0] != "handler", one))[:MOST_STACKS]
+    return [Stack(of, tuple(map(_frame, positions)), counted[of, positions]) for of, positions in ordered]
+
+
+def _has_own_code(stacks: Iterable[tuple[str, Sequence[Position]]]) -> bool:
+    """Whether the application can be told from its libraries. It cannot if it is installed like them."""
+    return any(not _is_installed(file) and not _is_ours(file) for _, positions in stacks for file, *_ in positions)
+
+
+def _is_ours(file: str) -> bool:
+    return file.startswith(_PACKAGE) and not file.startswith(_PACKAGE + "demo")
+
+
+def _is_installed(file: str) -> bool:
+    return any(part in file for part in _INSTALLED)
+
+
+def _frame(position: Position) -> StackFrame:
+    file, line, function = position
+    code = mask(linecache.getline(file, line).strip()[: 10 * _MOST_CHARS])[:_MOST_CHARS]
+    return StackFrame(_storable(file), line, _storable(function), _storable(code))
+
+
+def _storable(text: str) -> str:
+    return text[: 2 * _MOST_CHARS].replace("\0", "").encode("utf-8", "replace").decode()
+
+
+def for_error(stacks: Sequence[Stack]) -> str:
+    """*stacks* as the end of an error text. The last frame decides the group, so what is outermost is dropped first."""
+    kept = sorted(stacks, key=lambda one: one.of != "unknown")
+    while len((text := "\n".join(map(str, kept))).encode()) > _MOST_IN_ERROR:
+        longest = max(range(len(kept)), key=lambda index: len(kept[index].frames))
+        one = kept[longest]
+        dropped = next((index for index, frame in enumerate(one.frames[:-1]) if frame is not one.at), None)
+        if dropped is not None:
+            kept[longest] = replace(one, frames=one.frames[:dropped] + one.frames[dropped + 1 :])
+        elif len(kept) > 1:
+            del kept[-2]
+        else:
+            break
+    return text
+
+
+def to_data(stacks: Iterable[Stack]) -> list[dict[str, Any]]:
+    """*stacks* as JSON data."""
+    return [asdict(one) for one in stacks]
+
+
+def from_data(data: Any) -> list[Stack]:
+    """The reverse of `to_data`."""
+    return [
+        Stack(
+            one["of"],
+            tuple(StackFrame(at["file"], at["line"], at["function"], at["code"]) for at in one["frames"]),
+            one["count"],
+        )
+        for one in data
+    ]

@@ -1,0 +1,150 @@
+"""Asks one worker where a job is.
+
+    a question --> the worker's thread answers with the job's stacks
+        |
+        '-- no Python code has run for a while: C code holds the interpreter
+                --> a signal --> faulthandler writes all threads --> the job's mark says which one is its own
+
+Always true: the signal is the last resort, because faulthandler reads frames without a lock. It goes to the
+thread that answers, so it interrupts no system call of a job. Every wait has a limit.
+
+Elsewhere: the worker's side and the lines (worker/stack_answers.py); the marks (wire/stack_marks.py).
+"""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import re
+import signal
+import socket
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from supervisor.model.stacks import Position, Stack, from_data, gathered
+from supervisor.runtime.log import get_logger
+from supervisor.wire.scoreboard import Scoreboard, ScoreboardEntry
+from supervisor.wire.stack_marks import entry_of
+
+_STEP_S: Final = 0.005
+_DUMP_S: Final = 0.5
+_ANSWER_S: Final = 2.0
+_MOST_BYTES: Final = 4 * 2**20
+_FRAME: Final = re.compile(r'  File "(.*)", line (\d+) in (.*)')
+_ESCAPE: Final = re.compile(r"\\(?:x([0-9a-f]{2})|u([0-9a-f]{4})|U(00(?:0[0-9a-f]|10)[0-9a-f]{4}))")
+_LAST_FRAME: Final = "run_worker"  # the main thread is written last
+
+log = get_logger("fleet")
+
+
+class Sighting(NamedTuple):
+    """Where a job is.
+
+    Attributes:
+        held: C code holds the interpreter, so only threads could be read.
+        on_loop: Then the other job in which the event loop is, if any.
+    """
+
+    stacks: list[Stack]
+    held: bool = False
+    on_loop: int | None = None
+
+
+class StackReader:
+    """The parent's end of a worker's socket for stacks. It is read only while a question is open.
+
+    Args:
+        send_signal: Sends a signal to the worker, and to its thread with this id if the system can.
+    """
+
+    def __init__(self, sock: socket.socket, board: Scoreboard, send_signal: Callable[[int, int], None]) -> None:
+        sock.setblocking(False)
+        self._sock = sock
+        self._board = board
+        self._send_signal = send_signal
+        self._numbers = itertools.count(1)
+        self._answers: dict[int, list[Stack] | None] = {}
+        self._unread = b""
+        self._thread: int | None = None
+        self._begun_at = 0.0
+        self._dump: list[list[Position]] = []
+        self._dump_asked_at = 0.0
+        self._dump_whole = False
+        self._closed = False
+
+    async def read(self, entry: ScoreboardEntry, *, patience_s: float) -> Sighting | None:
+        """Where the run of *entry* is; None if the worker does not say.
+
+        Args:
+            patience_s: After so many seconds without a sign of Python code, the interpreter counts as held.
+        """
+        number, asked_at = next(self._numbers), time.monotonic()
+        self._answers[number] = None
+        try:
+            with contextlib.suppress(OSError):  # it has ended, or has not read for very long: then it does not answer
+                self._sock.send(f"{number} {entry.job_id} {entry.token}\n".encode())
+            while not self._closed and time.monotonic() < asked_at + patience_s + _ANSWER_S:
+                self._receive()
+                if (stacks := self._answers[number]) is not None:
+                    return Sighting(stacks) if stacks else None
+                now = time.monotonic()
+                if self._dump_asked_at > asked_at:
+                    if self._dump_whole or now > self._dump_asked_at + _DUMP_S:
+                        return self._from_dump(entry)
+                elif now > max(asked_at, self._begun_at, self._board.read_header().tick_ns / 1e9) + patience_s:
+                    if self._thread is None:
+                        return None
+                    self._dump, self._dump_asked_at, self._dump_whole = [], now, False
+                    self._send_signal(signal.SIGURG, self._thread)
+                await asyncio.sleep(_STEP_S)
+            return None
+        finally:
+            del self._answers[number]
+
+    def close(self) -> None:
+        """Note that the worker is gone. Open questions get no answer."""
+        self._closed = True
+
+    def _receive(self) -> None:
+        with contextlib.suppress(OSError):  # nothing more has arrived
+            while len(self._unread) < _MOST_BYTES and (data := self._sock.recv(2**16)):
+                self._unread += data
+        *lines, rest = self._unread.split(b"\n")
+        self._unread = rest if len(rest) < _MOST_BYTES else b""
+        for line in lines:
+            try:
+                self._take(line.decode())
+            except (ValueError, TypeError, KeyError) as error:  # the worker runs users' code, and may write anything
+                log.warning("worker.stack_unreadable", reason=repr(error)[:200])
+
+    def _take(self, line: str) -> None:
+        if line.startswith("{"):
+            said = json.loads(line)
+            self._begun_at = time.monotonic()
+            if "thread" in said:
+                self._thread = int(said["thread"])
+            elif said.get("number") in self._answers:
+                self._answers[said["number"]] = from_data(said["stacks"])
+        elif line.startswith(("Thread ", "Current thread ")):
+            self._dump.append([])
+        elif self._dump and not self._dump_whole and (found := _FRAME.fullmatch(line)):
+            self._dump[-1].insert(0, (_unescaped(found[1]), int(found[2]), _unescaped(found[3])))
+            self._dump_whole = found[3] == _LAST_FRAME
+
+    def _from_dump(self, entry: ScoreboardEntry) -> Sighting | None:
+        """The thread with the job's mark, and those without any mark: these may work for any job."""
+        started = self._board.started()
+        if not self._dump or all((one.job_id, one.token) != (entry.job_id, entry.token) for one in started):
+            return None
+        marks = [next((at for *_, name in one if (at := entry_of(name)) is not None), None) for one in self._dump]
+        index = self._board.called_at(entry)
+        own = [("handler", one) for one, mark in zip(self._dump, marks, strict=True) if mark == index]
+        unmarked = [("unknown", one) for one, mark in zip(self._dump, marks, strict=True) if mark is None]
+        on_loop = (one.job_id for one in started if self._dump_whole and one.index == marks[-1] != index)
+        return Sighting(gathered(own + unmarked), True, next(on_loop, None))
+
+
+def _unescaped(text: str) -> str:
+    """faulthandler writes only ASCII."""
+    return _ESCAPE.sub(lambda found: chr(int(found[1] or found[2] or found[3], 16)), text)

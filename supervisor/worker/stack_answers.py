@@ -1,0 +1,65 @@
+"""Answers the parent's question where a job is. A thread does this, because a handler may block the event loop.
+
+    parent -> worker   a line for each question:  NUMBER JOB TOKEN
+    worker -> parent   lines of JSON:  {"thread"} once, if the signal may be sent; {"begun"}; {"number", "stacks"}
+                       and what faulthandler writes at the signal
+
+Always true: the thread sleeps until it is asked. The signal is ignored by default, and an application that has a
+handler for it keeps that.
+
+Elsewhere: the parent's side (parent/workers/stack_reader.py); reading stacks (stacks.py).
+"""
+
+import asyncio
+import faulthandler
+import json
+import signal
+import socket
+import threading
+import time
+from collections.abc import Mapping
+
+from supervisor.model.stacks import to_data
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform import has_proc
+from supervisor.worker.run import Run, RunKey
+from supervisor.worker.stacks import stacks_of
+
+log = get_logger("worker")
+
+
+def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
+    """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
+    dumps = signal.getsignal(signal.SIGURG) in (signal.SIG_DFL, signal.SIG_IGN)
+    if dumps:
+        faulthandler.register(signal.SIGURG, sock.fileno())
+        if not has_proc():  # no thread can be addressed there, so all others refuse it. Those of jobs inherit this
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
+    arguments = (sock, running, asyncio.get_running_loop(), dumps)
+    try:
+        threading.Thread(target=_serve, args=arguments, name="stacks", daemon=True).start()
+    except (RuntimeError, MemoryError) as error:
+        log.warning("worker.no_stacks", reason=repr(error), did="runs its jobs, but cannot say where they are")
+
+
+def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.AbstractEventLoop, dumps: bool) -> None:
+    def send(**fields: object) -> None:
+        sock.sendall(f"\n{json.dumps(fields)}\n".encode())
+
+    try:
+        if dumps:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGURG])
+            send(thread=threading.get_native_id())
+        for line in sock.makefile("rb"):
+            send(begun=True)
+            number, job_id, token = map(int, line.split())
+            try:
+                run = running.get((job_id, token))
+                stacks = [] if run is None else stacks_of(run, loop, since=time.monotonic())
+            except Exception as error:
+                log.warning("job.stack_unread", job_id=job_id, reason=repr(error))
+                stacks = []
+            run = None  # its payload must not stay until the next question
+            send(number=number, stacks=to_data(stacks))
+    except OSError:  # the parent is gone, so nobody asks any more
+        return
