@@ -26,7 +26,7 @@ create or replace function {schema}.tell_readers(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     perform pg_notify(a.waiter, p_id::text) from {schema}.awaited a
-     where a.job_id = p_id and a.until > clock_timestamp() and strpos(a.waiter, ':s') > 0;
+     where a.job_id = p_id and a.until > clock_timestamp() and strpos(a.waiter, ':' || 's') > 0;  -- Alembic takes a colon before a letter for a parameter
 end
 $fn$;
 
