@@ -22,7 +22,7 @@ from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
 from supervisor.model.cron import Cron
-from supervisor.model.ended import Ended, FinishedStep
+from supervisor.model.ended import Ended, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
@@ -37,9 +37,9 @@ __all__ = [
     "Chunk",
     "Cron",
     "Ended",
+    "EndedStep",
     "Enqueued",
     "EnqueuedBatch",
-    "FinishedStep",
     "Forecast",
     "Found",
     "Handler",

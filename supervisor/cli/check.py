@@ -25,6 +25,9 @@ def check(
         list[str] | None,
         typer.Option(metavar="KIND", help="A kind that another service runs; repeatable.", show_default=False),
     ] = None,
+    dead: Annotated[
+        bool, typer.Option("--dead", help="Check dead and cancelled jobs too, as a retry would find them.")
+    ] = False,
     fail_on: Annotated[
         FailOn, typer.Option(help="Exit with 3, or 4 for a problem, if a finding is this bad or worse.")
     ] = FailOn.WARNING,
@@ -42,6 +45,7 @@ def check(
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.db.configured_database import database
+    from supervisor.db.queries.preflight import Wanted
     from supervisor.errors import SchemaMissing
     from supervisor.preflight import caller
     from supervisor.preflight.findings import LEVELS, Findings
@@ -50,7 +54,7 @@ def check(
     settings = load(database_url=database_url, schema=schema, handlers=handlers)
     with database(settings) as url:
         try:
-            findings = caller.check(url, settings, queues=queue or (), ignored=ignore_kind or (), limit_s=time_limit)
+            findings = caller.check(url, settings, Wanted(queue or [], ignore_kind or [], dead), limit_s=time_limit)
         except SchemaMissing:
             if not if_migrated:
                 raise

@@ -35,11 +35,11 @@ _MAY_LOSE_IT: Final = {
 }
 
 
-class FinishedStep(BaseModel):
-    """A step or a `step_transaction` that a job has finished.
+class EndedStep(BaseModel):
+    """A step or a `step_transaction` of a job that has ended.
 
     Attributes:
-        value: What it returned, as plain JSON.
+        value: What it returned, as plain JSON. None if it is unfinished.
         number: Which use of its name it is, from 1.
     """
 
@@ -70,7 +70,7 @@ class Ended(BaseModel):
         reason: Why it has ended, as in the view `jobs`: attempts, crashes, deadline, expired, operator and others.
         error: Its last error, if it had one.
         payload: Its arguments by name, as plain JSON.
-        unfinished: The labels of the steps that it is known to have begun and not finished. They may have had effects.
+        unfinished: The steps that it is known to have begun and not finished. They may have had effects.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -81,11 +81,11 @@ class Ended(BaseModel):
     reason: str = "attempts"
     error: str | None = None
     payload: dict[str, Any] = Field(default_factory=dict, repr=False)
-    kept_steps: list[FinishedStep] | None = Field(default_factory=list, alias="steps", repr=False)
-    unfinished: list[str] = Field(default_factory=list)
+    kept_steps: list[EndedStep] | None = Field(default_factory=list, alias="steps", repr=False)
+    unfinished: list[EndedStep] = Field(default_factory=list)
 
     @property
-    def steps(self) -> list[FinishedStep]:
+    def steps(self) -> list[EndedStep]:
         """The steps that it has finished, in the order in which they ended.
 
         Raises:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from supervisor.adapters.protocols import AsyncConn, SyncConn
     from supervisor.model.backoff import Backoff, BackoffFunction
-    from supervisor.model.ended import FinishedStep
+    from supervisor.model.ended import EndedStep
     from supervisor.model.job_options import Seconds
     from supervisor.model.new_job import NewJob
 
@@ -85,7 +85,7 @@ class Steps(Protocol):
         timeout: Seconds | None,
     ) -> Any: ...
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
-    def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any: ...
+    def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
     def transaction(self, name: str) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds) -> Any: ...
     def sleep_until(self, name: str, when: datetime) -> Any: ...
@@ -339,8 +339,8 @@ class Job:
         """
         return self._steps(name, formerly).step(name, function, args, find, attempts, backoff, find_after, timeout)
 
-    def undo(self, step: FinishedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
-        """In a handler of `when_dead`: take back *step*, one of `ended.steps`, by calling *function* as a step.
+    def undo(self, step: EndedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
+        """In a handler of `when_dead`: take back *step*, of `ended.steps` or `.unfinished`, by a step with *function*.
 
         If the ended job is retried, it begins again at the earliest step that was undone. The *options* are those of
         `step`. Await it in an `async def` handler.

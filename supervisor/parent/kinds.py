@@ -17,6 +17,7 @@ claims (worker/lane_marks.py).
 """
 
 import asyncio
+import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -48,6 +49,7 @@ class Kinds:
         self._kinds: Mapping[str, str] | None = None
         self._now = asyncio.Event()
         self._new = False  # whether some of the kinds were new to all services
+        self._unfollowed_since: float | None = time.monotonic()  # jobs may have ended before their when_dead was stored
         self.stored = asyncio.Event()
         """Set once the kinds are stored in the database."""
         self.known = False
@@ -89,6 +91,12 @@ class Kinds:
         self.stored.set()
         self._new = self._new or is_new
         self._learn(found)
+        if (since := self._unfollowed_since) is not None:
+            if followed := [kind for kind, options in own.items() if '"when_dead"' in options]:
+                await self._link.call(
+                    lambda conn: kinds_sql.catch_up_follow_ups(conn, self._schema, followed, time.monotonic() - since)
+                )
+            self._unfollowed_since = None
 
     def _learn(self, foreign: tuple[str, ...]) -> None:
         changed, first = foreign != self.foreign, not self.known

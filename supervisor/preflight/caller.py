@@ -11,7 +11,6 @@ import json
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import IO, TYPE_CHECKING, Any, Final
 
@@ -37,12 +36,8 @@ class CheckFailed(SupervisorError):
         return f"no check: {self.args[0]}"
 
 
-def check(url: str, settings: Settings, *, queues: Sequence[str], ignored: Sequence[str], limit_s: float) -> Findings:
-    """Check the handlers of *settings* against the queued and running jobs, and against the added schedules.
-
-    Args:
-        queues: Only these; all if there is none.
-        ignored: Kinds that are left out.
+def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s: float) -> Findings:
+    """Check the handlers of *settings* against the *wanted* jobs, and against the added schedules.
 
     Raises:
         CheckFailed: The calls of handlers cannot be refused, or the jobs cannot be read.
@@ -52,13 +47,13 @@ def check(url: str, settings: Settings, *, queues: Sequence[str], ignored: Seque
     until, schema = time.monotonic() + limit_s, settings.schema_
     patience = {"statement_timeout_s": settings.statement_timeout_s}
     with operator_sql.connect(url, schema, connect_timeout_s=settings.connect_timeout_s, **patience) as conn:
-        jobs, last_id = preflight_sql.extent(conn, schema, queues, ignored)
+        jobs, last_id = preflight_sql.extent(conn, schema, wanted)
     count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
     asked = {"url": url, "schema": schema, "handlers": list(settings.handlers), "keys": keys, **patience}
     findings, causes = Findings(), []
     with ExitStack() as stack:
-        shares = [preflight_sql.Share(number, count, last_id, [*queues], [*ignored]) for number in range(count)]
+        shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
         for process, answers in [_start(stack, {**asked, "share": share}) for share in shares]:
             if (cause := _collect(process, answers, until, findings)) is not None:
                 causes.append(cause)

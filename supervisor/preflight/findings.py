@@ -36,7 +36,7 @@ RULES: Final = {
     "order": Rule(
         "problem",
         "would begin a step that comes instead of a stored one, or before it",
-        "if it was renamed, say so with formerly=. If it is new, skip it for older jobs, for example by job.created_at",
+        "give a renamed step formerly=. Keep older jobs on their old way, also for a signal, by job.created_at",
     ),
     "error": Rule(
         "problem",
@@ -49,6 +49,7 @@ RULES: Final = {
         "could not be followed to their last step",
         "move what the handler does between its steps into steps, and open clients at their first use",
     ),
+    "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
 }
 

@@ -133,7 +133,7 @@ class Replay(Performance):
         if isinstance(error, CannotDecrypt):
             return Found("key", self._general(str(error)))
         if not (left_out := self._left_out()):
-            return None
+            return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
             return Found("unknown", f"the code between its steps took more than {MOST_S:g} s")
         if error is not None and not is_wait(error):
@@ -142,6 +142,13 @@ class Replay(Performance):
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
         return Found("skipped", repr(left_out[0].name))
+
+    def _former_name(self) -> Found | None:
+        conductor, handler = self._conductor, self.run.handler
+        if conductor is None or handler is None or handler.when_dead is None:
+            return None
+        former = (one.name for one in self._steps if one.name in (conductor.tree.renames or ()))
+        return next((Found("former", repr(name)) for name in former), None)
 
     def failure(self, error: BaseException) -> Found:
         """The finding for an *error* of the application's code."""

@@ -1,5 +1,6 @@
 """when_dead: what a follow-up learns, what it may be, and what its undoing means for a retry."""
 
+import asyncio
 import json
 from itertools import count
 
@@ -10,7 +11,7 @@ from supervisor import (
     Batch,
     Cancel,
     Ended,
-    FinishedStep,
+    EndedStep,
     Job,
     cancel_jobs,
     delete_jobs,
@@ -108,7 +109,7 @@ def test_a_follow_up_gets_the_id_reason_error_arguments_and_steps(stage, told, k
     assert [(one.label, one.value) for one in ended.steps] == [
         ("read", {"b": "\0 é", "a": [1.5, None]}), ("item", 0), ("item#2", 0),
     ]  # fmt: skip
-    assert (list(ended.steps[0].value), ended.unfinished) == (["b", "a"], ["tell"])
+    assert (list(ended.steps[0].value), ended.unfinished) == (["b", "a"], [EndedStep(name="tell")])
     [(stored,)] = stage.conn.execute("select payload::text from supervisor.jobs where id = %s", [told.jobs[0].id])
     assert ("secret" in stored, "1.5" in stored) == (key is None, key is None)
     if key is not None:  # a change of the key finds each value
@@ -176,6 +177,24 @@ def test_steps_are_undone_in_reverse_and_a_retry_does_them_again_with_new_keys(s
     assert len(set(shop.keys)) == 2
 
 
+def test_a_step_that_has_timed_out_can_be_undone_and_then_gets_a_new_key(stage):
+    keys = []
+
+    async def undo(job: Job, ended: Ended):
+        for step in ended.unfinished:
+            await job.undo(step, stage.do, "refund")
+
+    async def order(job: Job):
+        async def charge():
+            keys.append(job.step_key())
+            await asyncio.sleep(600 if len(keys) == 1 else 0)
+
+        await job.step("charge", charge, timeout=0.05)
+
+    assert stage.play(order, when_dead=declared(undo), max_attempts=1).retry().done() == ["refund"]
+    assert len(set(keys)) == 2
+
+
 def test_a_retry_that_comes_before_the_follow_up_waits_for_it(stage):
     shop(stage)
     stage.conn.execute("select supervisor.pause_queue('default')")
@@ -230,7 +249,7 @@ def test_a_unit_test_gives_a_follow_up_what_it_makes_up(stage):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[0], stage.do, "refund", ended.steps[0].value)
 
-    ended = Ended(id=7, kind="order", payload={"n": 1}, steps=[FinishedStep(name="charge", value="p-1")])
+    ended = Ended(id=7, kind="order", payload={"n": 1}, steps=[EndedStep(name="charge", value="p-1")])
     assert run(follows := declared(undo), ended=ended).status == "done"
     assert stage.effects == ["refund p-1"]
     assert json.loads(follows.encode(ended))["ended"]["steps"][0]["value"] == "p-1"

@@ -76,6 +76,20 @@ def test_steps_of_the_release_before_are_found_too(stage):
     assert (stage.finish().result, stage.effects) == (["0", "1"],) * 2
 
 
+@pytest.mark.parametrize("has_origins", [True, False])
+def test_two_stored_steps_cannot_become_one(stage, has_origins):
+    async def order(job: Job):
+        for name in "ab":
+            await job.step(turned(job, name, "mail"), stage.do, name, formerly=turned(job, (), name))
+        await job.sleep("rest", DAY)
+
+    stage.start(order)
+    if not has_origins:
+        stage.conn.execute("update supervisor.step set origin = null, seen = null")
+    assert "a name of its own" in stage.finish().error("step")
+    assert stage.effects == ["a", "b"]
+
+
 @pytest.mark.parametrize("names", [("old", "new"), ("new", "old"), ("new", "other")])
 def test_a_former_name_that_is_still_in_use_is_refused(stage, names):
     async def order(job: Job):

@@ -162,7 +162,7 @@ def test_only_the_try_that_succeeds_stays(stage, plain):
     assert (text(stage), text(stage, "other"), text(stage, "unused")) == ("1 yes", "apart", "")
 
 
-def test_a_cancelled_step_is_taken_back_unless_its_thread_finishes_it(stage):
+def test_a_cancelled_step_is_taken_back_even_if_its_thread_finishes_it(stage):
     async def run(job: Job) -> None:
         begun, go_on = asyncio.Semaphore(0), threading.Event()
         loop = asyncio.get_running_loop()
@@ -185,6 +185,7 @@ def test_a_cancelled_step_is_taken_back_unless_its_thread_finishes_it(stage):
             task.cancel()
         await asyncio.wait(tasks)
         go_on.set()
+        await job.step("instead", say, job, "whole")
 
     assert stage.play(run).status == "done"
     assert text(stage) == "whole"

@@ -7,7 +7,7 @@ from collections import defaultdict
 import pytest
 from cryptography.fernet import Fernet
 
-from supervisor import enqueue, signal
+from supervisor import cancel_jobs, enqueue, signal
 from supervisor.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule
 from tests.e2e.releases import EDITS, EFFECTS, source
@@ -103,6 +103,9 @@ def test_counts_examples_remedies_filters_and_schedules(db, shop):
     assert said.endswith("9 jobs (0 with steps) and 2 schedules checked")
     rest = shop.found("--queue", "default", "--ignore-kind", "of another service", "--fail-on", "never", code=0)
     assert (rest["jobs"], [one["of"] for one in rest["findings"]]) == (1, ["schedules"])
+    cancel_jobs(conn, ids)
+    assert shop.found("--queue", "mail", code=0)["jobs"] == 0
+    assert shop.found("--queue", "mail", "--dead")["jobs"] == 7
 
 
 WAITS = """
@@ -160,6 +163,19 @@ def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
     assert [(one["kind"], one["check"]) for one in shop.found()["findings"]] == [("value_retyped", "step")]
     shop.env = plain
     assert [one["check"] for one in shop.found()["findings"]] == ["key", "key"]
+
+
+def test_a_renamed_step_of_a_job_with_a_follow_up_is_noted(db, shop):
+    def release(step):
+        head = "from supervisor import Ended\n@handler('undo')\ndef undo(ended: Ended): ...\n@handler("
+        text = WAITS.replace('@handler("waits")', f"{head}'waits', when_dead=undo)")
+        shop.write(text.replace('"first", int', step).replace("BETWEEN", "pass"))
+
+    enqueue(db.connect(), "waits")
+    release("'first', int")
+    shop.until_all_wait(1)
+    release("'one', int, formerly='first'")
+    assert [(one["check"], one["detail"]) for one in shop.found(code=0)["findings"]] == [("former", "'first'")]
 
 
 def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):

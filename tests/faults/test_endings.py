@@ -51,6 +51,19 @@ def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
     assert get_job(conn, ids[0]).reason == "deadline"
 
 
+def test_jobs_that_end_while_the_first_service_starts_have_their_follow_ups(db, service):
+    conn = db.connect()
+    cancel_jobs(conn, enqueue(conn, "end.deaf").id)  # before any start
+    late = [enqueue(conn, "end.deaf", **{name: 0.001}).id for name in ("start_within", "finish_within")]
+    db.execute("update supervisor.gate_note set at = now()")
+    for _ in range(2):
+        running = service(handlers=HANDLERS, processes=1)
+        db.wait_for("select count(*) from followed", 2, 30)
+        running.stop()
+    assert db.rows("select id, reason from followed order by id") == [(late[0], "expired"), (late[1], "deadline")]
+    assert db.value("select count(*) from supervisor.jobs where kind = 'end.note'") == 2
+
+
 @pytest.mark.parametrize("blocks", [False, True])
 def test_a_step_that_ignores_its_timeout_costs_its_worker_and_one_attempt(db, service, blocks):
     running = service(handlers=HANDLERS, processes=1)

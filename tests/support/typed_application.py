@@ -15,9 +15,9 @@ from supervisor import (
     Chunk,
     Cron,
     Ended,
+    EndedStep,
     Enqueued,
     EnqueuedBatch,
-    FinishedStep,
     Forecast,
     Found,
     Handler,
@@ -247,7 +247,7 @@ def of_tenant() -> dict[str, str]:
 @handler("order.undo")
 async def undo(job: Job, ended: Ended) -> None:
     for step in reversed(ended.steps):
-        assert_type(step, FinishedStep)
+        assert_type(step, EndedStep)
         await job.undo(step, print, step.value, timeout=5)
 
 

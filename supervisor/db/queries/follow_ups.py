@@ -15,10 +15,7 @@ from supervisor.db.statements import render
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-_UNDECLARED: Final = """
-select array(select d.id from {schema}.dead_letter d
-              where d.kind = any (%s::text::text[]) and d.kind not in (select f.kind from {schema}.follow_up f))::text
-"""
+_UNDECLARED: Final = "select array(select unnest(%s::text::text[]) except select kind from {schema}.follow_up)::text"
 
 
 def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:
@@ -32,6 +29,6 @@ def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Opera
 
     So jobs that a test has cancelled before its first drain get their follow-ups now.
     """
-    [(ended,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
+    [(new,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
     yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))
-    yield from send(schema, "select {schema}.follow_up_jobs(%s::text::bigint[])", ended)
+    yield from send(schema, "select {schema}.catch_up_follow_ups(%s::text::text[], '-infinity')", new)

@@ -25,6 +25,11 @@ async def declare(
     return tuple(others), is_new
 
 
+async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterable[str], seconds: float) -> None:
+    """Add the follow-ups that jobs of *kinds* lack, if these have ended in the last *seconds*."""
+    await rows(conn, schema, "catch_up_follow_ups", kinds=list(kinds), seconds=seconds)
+
+
 async def declared_for(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> dict[str, Any]:
     """The options that are declared for each of *kinds*. A kind whose handler declares nothing is left out."""
     return dict(await value(conn, schema, "kinds_declared", kinds=list(kinds)) or {})

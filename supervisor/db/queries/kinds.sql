@@ -3,6 +3,10 @@
 select others, is_new from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
 
 
+-- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See functions/062_follow_ups.sql.
+select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))
+
+
 -- kind_declared: read the options that are declared for a kind, and all kinds for which running services have handlers.
 -- See functions/025_kinds.sql.
 select {schema}.declared_for(array[%(kind)s::text]) -> %(kind)s::text, {schema}.running_kinds()

@@ -8,7 +8,7 @@ Elsewhere: the check (supervisor/preflight).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from psycopg import Connection
@@ -24,12 +24,14 @@ _COLUMNS: Final = """
 select a.attname::text from pg_catalog.pg_attribute a
  where a.attrelid = to_regclass(format('%%I.%%I', {schema_literal}, %(table)s::text)) and not a.attisdropped
 """
-_EXTENT: Final = f"select count(*), coalesce(max(x.id), 0) from {{schema}}.job x where {_WANTED}"
+_OWN: Final = "id, claims, kind, queue, payload, headers, attempts, max_attempts, crashes, created_at"
+_ALL: Final = f"(select {_OWN} from {{schema}}.job union all select {_OWN} from {{schema}}.dead_letter where %(dead)s)"
+_EXTENT: Final = f"select count(*), coalesce(max(x.id), 0) from {_ALL} x where {_WANTED}"
 _JOBS: Final = f"""
 select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
        x.attempts + 1, x.max_attempts, x.crashes, false, null, extract(epoch from x.created_at)::float8,
        extract(epoch from now())::float8
-  from {{schema}}.job x
+  from {_ALL} x
  where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_WANTED}
  order by x.id limit {_PAGE}
 """
@@ -50,14 +52,23 @@ select x.name, x.kind, x.payload::text from {{schema}}.schedule x
 """
 
 
+class Wanted(NamedTuple):
+    """Which jobs are checked. Without *queues*, those of all queues. *dead* adds the dead and the cancelled ones."""
+
+    queues: list[str]
+    ignored: list[str]
+    dead: bool
+
+
 class Share(NamedTuple):
-    """The jobs of one process: share *number* *of* several, up to *last_id*. Without *queues*, those of all queues."""
+    """The jobs of one process: share *number* *of* several, up to *last_id*. The rest is as in `Wanted`."""
 
     number: int
     of: int
     last_id: int
     queues: list[str]
     ignored: list[str]
+    dead: bool
 
 
 class StoredJob(NamedTuple):
@@ -75,9 +86,9 @@ def _columns(conn: Connection, schema: str, table: str) -> set[str]:
     return {row[0] for row in _rows(conn, schema, _COLUMNS, table=table)}
 
 
-def extent(conn: Connection, schema: str, queues: Sequence[str], ignored: Sequence[str]) -> tuple[int, int]:
+def extent(conn: Connection, schema: str, wanted: Wanted) -> tuple[int, int]:
     """How many jobs there are to check, and the highest of their ids."""
-    [(count, last_id)] = _rows(conn, schema, _EXTENT, queues=[*queues], ignored=[*ignored])
+    [(count, last_id)] = _rows(conn, schema, _EXTENT, **wanted._asdict())
     return count, last_id
 
 

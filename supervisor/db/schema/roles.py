@@ -239,6 +239,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "pending_follow_up": (),
     "ended_steps": (),
     "follow_up_jobs": _WORKER,
+    "catch_up_follow_ups": _WORKER,
     "await_follow_ups": (),
     "step_undone": _WORKER,
     "deal_turns": _WORKER,

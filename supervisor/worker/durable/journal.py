@@ -110,11 +110,16 @@ class Journal:
         """Let the steps that are stored under former names answer to the present ones. Their rows keep their names."""
         self._renamed = len(renames)
         for one in self._entries:
-            # If a release without `formerly` has run the step again, the row with the present name counts.
             key = (one.origin.branch, renames.get(one.name, one.name), one.origin.turn)
-            if key not in self._by_origin:
+            if (other := self._by_origin.setdefault(key, one)) is not one:
+                raise Unsure(
+                    one.step,
+                    f"it is stored beside {label_of(other.step)!r}, and both are now called {key[1]!r}, so it is "
+                    "unknown which use is which. Give each of them a name of its own",
+                )
+            if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
-                one.name, self._by_origin[key] = key[1], one
+                one.name = key[1]
         for cached in ("_by_arguments", "_users"):
             vars(self).pop(cached, None)
         if self._numbered is not None:

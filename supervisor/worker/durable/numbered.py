@@ -35,7 +35,10 @@ class NumberedSteps:
     def rename(self, renames: Mapping[str, str]) -> None:
         """Let calls get the steps that are stored under their former names."""
         for former, name in renames.items():
-            if former in self._by_name and name not in self._by_name:
+            if former in self._by_name and name in self._by_name:
+                stored = next(iter(self._by_name[former].values()))
+                raise Unsure(stored, f"another stored step is called {name!r} too: give each a name of its own")
+            if former in self._by_name:
                 self._by_name[name] = self._by_name.pop(former)
 
     def count(self, call: Call) -> bool:

@@ -59,7 +59,7 @@ from supervisor.worker.durable.unawaited import Unawaited
 from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
-    from supervisor.model.ended import FinishedStep
+    from supervisor.model.ended import EndedStep
     from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
 
@@ -129,7 +129,7 @@ class WorkerSteps:
             if former in (name, TIMER, BRANCH_END) or former in self._names or renames.setdefault(former, name) != name:
                 self.refuse(name, f"its former name {former!r} is still in use: two steps cannot share what is stored")
 
-    def undo(self, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any:
+    def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Take back a step of the job that this one follows."""
         return undoing.undo(self, finished, as_step)
 

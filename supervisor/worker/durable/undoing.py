@@ -15,16 +15,16 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.queries.follow_ups import step_undone
-from supervisor.model.ended import FinishedStep
+from supervisor.model.ended import EndedStep
 from supervisor.model.steps import FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.steps import WorkerSteps
 
 
-def undo(steps: WorkerSteps, finished: FinishedStep, as_step: Callable[[str], Any]) -> Any:
+def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
     """Call *as_step* with a name, and note that *finished* is undone. On the event loop, return a coroutine."""
-    if not isinstance(finished, FinishedStep):
+    if not isinstance(finished, EndedStep):
         steps.refuse("undo", "give one of `ended.steps` first: undo(step, function, *args)")
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     answer = as_step(f"undo {label}")

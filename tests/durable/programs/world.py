@@ -197,9 +197,9 @@ class World:
         return sum(one.what == "failure" and one.label == label and one.run <= self._job.token for one in events)
 
     def finished(self, name):
-        from supervisor import FinishedStep  # release 0.2.0 has none
+        from supervisor import EndedStep  # release 0.2.0 has none
 
-        return FinishedStep(name=name)
+        return EndedStep(name=name)
 
     def child(self, label, x, fails):
         return NewJob("program.child", {"trial": self.trial, "label": label, "x": x, "fails": fails}, max_crashes=1000)

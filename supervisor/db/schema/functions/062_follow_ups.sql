@@ -45,7 +45,7 @@ begin
                     'stored', case when s.value::text ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then s.value::jsonb
                                    else to_jsonb(coalesce(s.value::text, 'null')) end)
                     order by s.ended_at, s.place) filter (where s.state = 'done'), '[]'),
-                'unfinished', coalesce(jsonb_agg(s.name || case when s.number > 1 then '#' || s.number else '' end
+                'unfinished', coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'number', s.number)
                     order by s.place) filter (where s.state <> 'done' and s.kind = 'step'), '[]'))
               from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction'));
 end
@@ -88,6 +88,26 @@ begin
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
+end
+$fn$;
+
+-- catch_up_follow_ups: add the follow-ups of jobs that have ended shortly before these were declared. A service that
+-- starts lets jobs expire and reaps sessions before its workers have said what they declare.
+--
+-- Params   p_since: when the service started.
+-- Locks    the dead letters of such jobs, in the order of ids.
+-- Rights   those of its owner.
+create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds));
+    if p_kinds <> '{}' then
+        perform {schema}.follow_up_jobs(array(
+            select d.id from {schema}.dead_letter d
+             where d.finished_at >= p_since and d.kind = any (p_kinds)
+               and d.headers -> {follow_up_header} -> 'claims' is distinct from to_jsonb(d.claims)
+             order by d.id for update));
+    end if;
 end
 $fn$;
 
