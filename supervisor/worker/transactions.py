@@ -164,7 +164,8 @@ class HandlerTransaction:
                 if error is not None:
                     return bool(stack.__exit__(kind, error, trace))
                 of, last = self._transactions, self._checked_last()
-                note_spent_sync(self._conn, of.schema, of.session(), self._costs())
+                if costs := self._costs():
+                    note_spent_sync(self._conn, of.schema, of.session(), costs)
                 accepted = commits_too(self._conn)  # unless an answer says otherwise
                 accepted = send_last_sync(self._conn, of.schema, last)
                 if not accepted:
