@@ -20,6 +20,7 @@ help: ## Show this list
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
 	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
+	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
@@ -72,6 +73,11 @@ debezium: debezium-download
 debezium-download:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.debezium.engine
+
+.PHONY: citus
+citus:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m pytest tests/citus/crashes.py tests/citus/set_ups.py $(ARGS)
 
 chaos:
 	@sh scripts/venv.sh dev

@@ -11,6 +11,7 @@ When a job will run:  forecast, Forecast.
 Waiting for what a job returns:  result_of, Results, or the `.result` of an Enqueued.
 Looking at jobs:  get_job, list_jobs, job_stack.  Commands:  cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
 Events:  publish, publish_many, NewEvent, Published; at the other end inbox.
+The Citus node of a tenant:  node_of, CitusNode.
 Running a small service in an application:  supervisor_service.
 
 Everything that declares or enqueues jobs imports this, so it stays light: nothing

@@ -25,6 +25,8 @@ payload, because errors end up in logs, in the database and on screens.
       DatabaseUnavailable               the database does not answer
       SessionClosed                     the worker lost its session, because it was taken for dead
       SchemaMissing, SchemaTooNew       the schema does not fit this release
+      CitusUnsupported                  the queue cannot work in this set-up of Citus
+      NodeUnknown                       no single Citus node has the rows that were asked for
       SettingsInvalid, HandlersFailed,
       BrokerRefused, ServiceNotReady    the process cannot start
 
@@ -534,6 +536,22 @@ class SchemaTooNew(SupervisorError):
             f"schema {self.schema!r} has version {self.found}, but this release knows only up to {self.known}: "
             "run the release that migrated it, or a newer one"
         )
+
+
+class CitusUnsupported(SupervisorError):
+    """The queue cannot work in this set-up of Citus. Nothing was changed. The text has the cause and the remedy."""
+
+
+class NodeUnknown(SupervisorError, LookupError):
+    """`node_of` cannot name one node for the rows of *table*."""
+
+    def __init__(self, table: str, reason: str) -> None:
+        super().__init__(table, reason)
+        self.table = table
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"cannot find the node for table {self.table!r}: {self.reason}"
 
 
 class SettingsInvalid(SupervisorError):

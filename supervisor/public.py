@@ -11,6 +11,7 @@ from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueu
 from supervisor.client.forecasts import Forecast, forecast
 from supervisor.client.inbox import inbox
 from supervisor.client.messages import send
+from supervisor.client.nodes import CitusNode, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import signal
@@ -35,6 +36,7 @@ __all__ = [
     "Batch",
     "Cancel",
     "Chunk",
+    "CitusNode",
     "Cron",
     "Ended",
     "EndedStep",
@@ -73,6 +75,7 @@ __all__ = [
     "job_stack",
     "list_jobs",
     "middleware",
+    "node_of",
     "on_enqueue",
     "on_error",
     "on_worker_start",

@@ -11,6 +11,7 @@ import traceback
 
 from supervisor.errors import (
     BrokerRefused,
+    CitusUnsupported,
     DatabaseUnavailable,
     HandlersFailed,
     InvalidHandler,
@@ -54,6 +55,7 @@ _CODES: dict[type[SupervisorError], int] = {
     PlatformUnsupported: exit_codes.CONFIG,
     BrokerRefused: exit_codes.CONFIG,
     SchemaMissing: exit_codes.CONFIG,
+    CitusUnsupported: exit_codes.CONFIG,
     SchemaTooNew: exit_codes.CONFIG,
     HandlersFailed: exit_codes.CONFIG,
     InvalidHandler: exit_codes.CONFIG,

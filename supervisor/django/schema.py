@@ -28,7 +28,7 @@ from django.db.migrations.operations.base import Operation
 
 from supervisor.adapters.django import address
 from supervisor.db.queries.operator import refusals
-from supervisor.db.schema import migrate
+from supervisor.db.schema import citus, migrate
 from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, belongs
@@ -112,7 +112,7 @@ class InstallSchema(Operation):
                     f"the queue still has jobs ({count}): let them run, or cancel them "
                     "(`manage.py supervisor jobs cancel --status queued`), then migrate again"
                 )
-            cursor.execute(f"drop schema {schema} cascade")
+            cursor.execute(citus.removal(schema))
 
     def describe(self) -> str:
         """What Django shows in its plan."""

@@ -16,6 +16,7 @@ from supervisor.db.connections.link import DatabaseError, answered, first_line
 from supervisor.db.queries.doctor import Asker
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
+    citus,
     connection,
     gates,
     jobs,
@@ -62,6 +63,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("pooler", Prerequisite.SERVER, connection.pooler),
     Check("listening", Prerequisite.SERVER, connection.listening),
     Check("schema", Prerequisite.SERVER, tables.schema),
+    Check("citus", Prerequisite.SERVER, citus.cluster),
     Check("rights", Prerequisite.SCHEMA, tables.rights),
     Check("connections", Prerequisite.SERVER, server.connections),
     Check("notifications", Prerequisite.SERVER, server.notifications),

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import BrokerRefused, DatabaseUnavailable, SchemaMissing, SchemaTooNew
@@ -108,7 +109,7 @@ def stopping(until: asyncio.Event | None) -> Iterator[asyncio.Event]:
 
 
 async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Event) -> None:
-    """Wait until the database answers, and check that the schema fits this version. Raises SchemaMissing."""
+    """Wait until the database answers, and check that the schema fits. Raises SchemaMissing, CitusUnsupported."""
     link = Link(
         database_url,
         name="pg-supervisor relay start",
@@ -120,6 +121,8 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
         while not stop.is_set():
             try:
                 found = await link.call(lambda conn: parent_sql.version(conn, settings.schema_))
+                citus = await link.call(lambda conn: citus_sql.facts(conn, settings.schema_))
+                citus_sql.refuse_managed(citus, settings.schema_)
                 try:
                     check_version(found, settings.schema_)
                 except SchemaTooNew as error:

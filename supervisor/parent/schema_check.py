@@ -8,6 +8,7 @@ from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
@@ -27,11 +28,13 @@ async def schema_ready(
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
+        CitusUnsupported: Citus manages tables of the queue.
     """
     pause = 0.1
     while not until.is_set():
         try:
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
+            citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
         except DatabaseUnavailable as error:
             periodic.database_away(error.reason)
         except DatabaseError as error:
@@ -40,12 +43,19 @@ async def schema_ready(
             periodic.database_away(first_line(error))
         else:
             periodic.database_answers()
+            citus_sql.refuse_managed(citus, schema)
             try:
                 check_version(found, schema)
             except SchemaTooNew as error:
                 # Migrations only add things, so an older release can work with a newer schema.
                 health.set_degraded(Degraded.SCHEMA_NEWER, True)
                 log.warning("schema.newer", reason=str(error), did="started anyway: this release can work with it")
+            if citus is not None and citus.one_phase:
+                log.error(
+                    "citus.one_phase",
+                    reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
+                    remedy="run `supervisor migrate`",
+                )
             return
         health.tick()
         await wait_at_most(until, pause)

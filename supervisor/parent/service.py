@@ -15,7 +15,7 @@ import sys
 import time
 from typing import Final
 
-from supervisor.errors import HandlersFailed, SchemaMissing, ServiceNotReady, SupervisorError
+from supervisor.errors import CitusUnsupported, HandlersFailed, SchemaMissing, ServiceNotReady, SupervisorError
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.health import Degraded, ServiceState
@@ -109,7 +109,7 @@ class Parent:
             )
             if not self._requests.exit.is_set():
                 await self._serve(started)
-        except SchemaMissing as error:
+        except (SchemaMissing, CitusUnsupported) as error:
             log.error("supervisor.refused", reason=str(error))
             self.refusal = error
             return exit_codes.CONFIG

@@ -13,6 +13,7 @@ from supervisor import (
     Batch,
     Cancel,
     Chunk,
+    CitusNode,
     Cron,
     Ended,
     EndedStep,
@@ -49,6 +50,7 @@ from supervisor import (
     job_stack,
     list_jobs,
     middleware,
+    node_of,
     on_enqueue,
     on_error,
     on_worker_start,
@@ -258,3 +260,8 @@ def limited(order_id: int) -> None: ...
 def start_a_server() -> None:
     with outlive("run"):
         print("started")
+
+
+async def find_nodes(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
+    assert_type(node_of(sync, "orders", 7), CitusNode)
+    assert_type((await node_of(aio, "acme.orders")).port, int)

@@ -19,6 +19,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from supervisor.db.connections.link import connect, connect_sync, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries.operator import refusals
+from supervisor.db.schema.citus import removal
 from supervisor.db.schema.migrate import migrate
 from supervisor.errors import SupervisorError
 
@@ -185,4 +186,4 @@ def _claim(conn: Connection) -> None:
 
 def _drop(conn: Connection) -> None:
     conn.execute("set client_min_messages = warning")
-    conn.execute(sql.SQL("drop schema if exists {} cascade").format(_NAME))
+    conn.execute(removal(SCHEMA).encode())

@@ -21,13 +21,16 @@ import psycopg
 from psycopg import AsyncConnection, sql
 from psycopg.rows import tuple_row
 
+from supervisor.db import fetch
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
 from supervisor.db.connections.listener import listen, unlisten
+from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
 from supervisor.db.schema.migrate import Installed
+from supervisor.db.schema.roles import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import direct_hosts
@@ -197,6 +200,26 @@ class Asker:
             role=role,
         )
         return [Lack(*row) for row in rows]
+
+    async def citus(self) -> citus_sql.CitusFacts | None:
+        """What Citus means for the queue. None if the database does not have it."""
+        async with self._asking():
+            return await citus_sql.facts(self._conn, self._schema)
+
+    async def citus_copies(self) -> int:
+        """How many functions of the schema Citus has copied to the nodes."""
+        [[copies]] = await self._rows("citus_copies")
+        return int(copies)
+
+    async def citus_referring(self) -> list[tuple[str, str]]:
+        """Foreign keys of other tables to the queue's: the table and the key, both quoted."""
+        return await self._rows("citus_referring", tables=list(TABLES))
+
+    async def citus_crossing(self) -> list[tuple[str, bool, list[str]]]:
+        """For each other server: its address, whether it has answered, and the sessions here that have used it."""
+        async with self._asking():
+            await fetch.rows(self._conn, self._schema, "citus_patience", wait_ms=str(int(self._patience) // 2))
+            return await fetch.rows(self._conn, self._schema, "citus_crossing")
 
     async def outbox(self) -> OutboxState:
         """The state of the outbox."""

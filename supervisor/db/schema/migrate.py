@@ -8,7 +8,7 @@ release has installed them, they stay: two releases may have the same schema ver
 
 If another transaction holds a lock on a table, the migration tries several times, with a short wait each and pauses in
 between. A statement that waits for a table lock blocks all later users of the table. Indexes on large tables are
-built after the transaction (late_indexes.py).
+built after the transaction (late_indexes.py). With Citus, the migration stays on its server (citus.py).
 
 Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
 after a migration: migrations only add things, and functions keep their names and parameters until no released version
@@ -27,8 +27,8 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import late_indexes, own_tables, roles
-from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
+from supervisor.db.schema import citus, late_indexes, own_tables, roles
+from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.runtime.version import VERSION, older
 
 _LOCK: Final = "select pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
@@ -121,6 +121,7 @@ def migrate(
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
         RolesRefused: The roles cannot be created. Nothing was changed.
+        CitusUnsupported: The queue cannot work in this set-up of Citus. Nothing was changed.
         DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed,
             unless the error says that only an index is missing.
     """
@@ -143,6 +144,10 @@ def migrate(
                 time.sleep(pause)
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration undone: {first_line(error)}", 0.0) from error
+            except psycopg.Error as error:
+                if error.sqlstate == citus.REFUSED:
+                    raise CitusUnsupported(first_line(error)) from error
+                raise
         if unfinished:
             _build_indexes(conn, made, schema, lock_timeout_s)
     return report
@@ -190,6 +195,8 @@ def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_pre
     cur.execute(_NO_LIMITS)
     cur.execute(_LOCK, (schema,))
     cur.execute("select set_config('lock_timeout', %s, true)", (f"{int(lock_wait_s * 1000)}ms",))
+    cur.execute(citus.STAY_LOCAL.encode())
+    cur.execute(citus.refusals(schema, roles.TABLES).encode())
     name = sql.Identifier(schema)
     cur.execute("select 1 from pg_catalog.pg_namespace where nspname = %s", (schema,))
     if cur.fetchone() is None:  # "create schema if not exists" needs the right to create even if the schema exists
@@ -226,6 +233,7 @@ def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_pre
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
     granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
+    cur.execute(citus.two_phase(schema, roles.TABLES).encode())
     return MigrationReport(schema, before, known, tuple(applied), install, kept, granted)
 
 

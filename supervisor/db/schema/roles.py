@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg import errors, sql
 
+from supervisor.db.schema.citus import STAY_LOCAL
 from supervisor.db.statements import check_schema
 from supervisor.errors import InvalidJob, SupervisorError
 
@@ -504,6 +505,7 @@ def script(schema: str, prefix: str) -> str:
     made = [
         "-- The roles of pg-supervisor: run this as the owner of the schema, who may create roles, or as a superuser.",
         "begin;",
+        STAY_LOCAL,
         *(
             f"do $$ begin {create} exception when duplicate_object then null; end $$;"
             for create in creations(roles.values())

@@ -6,7 +6,8 @@ It is one statement, so that every driver can send it and no tool can apply half
 looks like a parameter to SQLAlchemy.
 
 Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
-too leaves the functions of a newer release alone.
+too leaves the functions of a newer release alone. It gives the settings of Citus back, because the caller's transaction
+may go on with tables that Citus must distribute.
 
 Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """
@@ -16,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import late_indexes, migrate, roles
+from supervisor.db.schema import citus, late_indexes, migrate, roles
 from supervisor.runtime.version import VERSION, older_in_sql
 
 _BEGIN: Final = """\
@@ -27,8 +28,11 @@ declare
     installed integer;
     prefix text;
     newer text;
+    citus_settings jsonb := {citus_settings};
 begin
     perform pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || {{schema_literal}}, 0));
+    {stay_local}
+    {refusals}
     if not exists (select from pg_catalog.pg_namespace where nspname = {{schema_literal}}) then
         create schema {{schema}};
     end if;
@@ -48,6 +52,8 @@ $sql$;
     insert into {{schema}}.migration (version, name) values ({version}, '{name}');
 """
 _UNLESS_NEWER: Final = """
+    <<functions>>
+    begin
     newer := (select m.functions_by from {{schema}}.migration m
                where m.version = {known} and m.functions <> '{digest}' and {is_newer});
     if newer is not null then
@@ -56,7 +62,7 @@ _UNLESS_NEWER: Final = """
 """
 _KEEP: Final = """raise notice 'left the functions of release %, which is newer than this text', newer;
         perform {schema}.make_partitions({partitions});
-        return;"""
+        exit functions;"""
 _REFUSE_ROLES: Final = (
     "raise exception 'the functions are of release %, which is newer. Use its text for the roles', newer;"
 )
@@ -89,6 +95,13 @@ _RIGHTS_OF: Final = """
 $sql$, '{{role}}', prefix || '_{purpose}');
         end if;
 """
+_LAST: Final = """\
+    end functions;
+    {two_phase}
+    perform set_config(key, value, true) from jsonb_each_text(citus_settings);
+end
+$migrate$;
+"""
 
 
 def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
@@ -99,7 +112,9 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
     """
     known = migrate.known_version()
     named = {"since": since, "known": known, "release": VERSION}
-    parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, **named)]
+    local = {"citus_settings": citus.SETTINGS, "stay_local": citus.STAY_LOCAL}
+    refusals = citus.refusals(schema, roles.TABLES)
+    parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named)]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
@@ -118,7 +133,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
         for name in roles.names(role_prefix).values():
             made += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
         made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
-    return made + _rights(schema) + "end\n$migrate$;\n"
+    return made + _rights(schema) + _LAST.format(two_phase=citus.two_phase(schema, roles.TABLES))
 
 
 def _rights(schema: str) -> str:

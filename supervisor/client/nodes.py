@@ -1,0 +1,76 @@
+"""Find the Citus node that has a tenant's rows. The tenant's jobs belong into the queue of that node.
+
+    node = node_of(conn, "orders", tenant_id)       # on any server of the cluster
+    with pools[node.host, node.port].connection() as conn: ...
+
+Elsewhere: the page for users (docs/shards.md).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, overload
+from uuid import UUID
+
+from supervisor import adapters
+from supervisor.db.queries import citus as citus_sql
+from supervisor.errors import NodeUnknown
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+
+__all__ = ["CitusNode", "node_of"]
+
+
+@dataclass(frozen=True, slots=True)
+class CitusNode:
+    """A server of a Citus cluster.
+
+    Attributes:
+        host, port: The address under which the other servers know it.
+        is_here: Whether the connection that has asked leads to this server.
+    """
+
+    host: str
+    port: int
+    is_here: bool
+
+
+@overload
+def node_of(conn: UserConn, table: str, tenant: int | str | UUID | None = None) -> CitusNode: ...
+@overload
+def node_of(
+    conn: AsyncUserConn, table: str, tenant: int | str | UUID | None = None
+) -> Coroutine[Any, Any, CitusNode]: ...
+def node_of(
+    conn: UserConn | AsyncUserConn, table: str, tenant: int | str | UUID | None = None
+) -> CitusNode | Coroutine[Any, Any, CitusNode]:
+    """Return the node that has the rows of *tenant* in *table*. The answer holds until that shard is moved.
+
+    Args:
+        conn: Any connection that `enqueue` takes, to any server of the cluster. With an async one, await the answer.
+        table: A distributed table, named as in a statement.
+        tenant: The value of its distribution column. Leave it out for a table of a distributed schema.
+
+    Raises:
+        NodeUnknown: The database does not have Citus, or no single node has these rows.
+    """
+    return adapters.of(conn).run(_look_up(table, None if tenant is None else str(tenant)))
+
+
+def _look_up(table: str, tenant: str | None) -> Operation[CitusNode]:
+    found = yield from citus_sql.placements(table, tenant)
+    if found is None:
+        raise NodeUnknown(table, "this database does not have the extension citus")
+    if not found:
+        raise NodeUnknown(table, "there is no distributed table of this name")
+    if len(found) > 1:
+        raise NodeUnknown(table, f"{len(found)} servers have a copy of these rows. Name a table without copies")
+    [one] = found
+    if one.host is None:
+        raise NodeUnknown(table, "it is distributed by a column. Pass the tenant's value of that column")
+    if tenant is not None and not one.by_column:
+        raise NodeUnknown(table, "it has no distribution column. Name the table of the tenant's schema, and no tenant")
+    return CitusNode(one.host, one.port, one.is_here)

@@ -1,0 +1,75 @@
+"""What Citus means for the queue of a database, and where it keeps the rows of a tenant.
+
+Elsewhere: what a migration does about it (schema/citus.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from supervisor.db.fetch import rows, value
+from supervisor.db.schema.citus import MANAGED_REMEDY
+from supervisor.db.schema.roles import TABLES
+from supervisor.db.sending import ask
+from supervisor.db.statements import DEFAULT_SCHEMA
+from supervisor.errors import CitusUnsupported
+
+if TYPE_CHECKING:
+    from psycopg import AsyncConnection
+
+    from supervisor.adapters.operation import Operation
+
+
+class CitusFacts(NamedTuple):
+    """A server with Citus.
+
+    Attributes:
+        place: "alone" if it belongs to no cluster yet.
+        others: How many other servers the cluster has.
+        managed: The tables of the queue that Citus manages.
+        one_phase: Whether this is a coordinator that may commit a write to the queue later than a write to a node.
+    """
+
+    place: Literal["coordinator", "node", "alone"]
+    others: int
+    managed: list[str]
+    one_phase: bool
+
+
+class Placement(NamedTuple):
+    """A row of node_of in citus.sql."""
+
+    by_column: bool
+    host: str | None
+    port: int
+    is_here: bool
+
+
+async def facts(conn: AsyncConnection[Any], schema: str) -> CitusFacts | None:
+    """The facts about the server. None if the database does not have Citus."""
+    if not await value(conn, schema, "has_citus"):
+        return None
+    [(place, others)] = await rows(conn, schema, "citus_place")
+    managed = [name for (name,) in await rows(conn, schema, "citus_managed", tables=list(TABLES))]
+    one_phase = place == "coordinator" and (
+        not await value(conn, schema, "citus_marker")
+        or bool(await rows(conn, schema, "citus_unguarded", tables=list(TABLES)))
+    )
+    return CitusFacts(place, others, managed, one_phase)
+
+
+def refuse_managed(found: CitusFacts | None, schema: str) -> None:
+    """Raise CitusUnsupported if Citus manages a table of the queue."""
+    if found is not None and found.managed:
+        raise CitusUnsupported(
+            f"Citus manages these tables of schema {schema}: {', '.join(found.managed)}. {MANAGED_REMEDY}"
+        )
+
+
+def placements(table: str, tenant: str | None) -> Operation[list[Placement] | None]:
+    """Where the rows of *tenant* in *table* are. None if the database does not have Citus."""
+    [row] = yield from ask(DEFAULT_SCHEMA, "has_citus")
+    if not row[0]:
+        return None
+    found = yield from ask(DEFAULT_SCHEMA, "node_of", table=table, tenant=tenant)
+    return [Placement(*one) for one in found]

@@ -1,0 +1,97 @@
+"""Checks of a queue on a Citus server. Without Citus they report nothing (docs/shards.md)."""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from supervisor.db.queries.citus import CitusFacts, refuse_managed
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.errors import CitusUnsupported
+
+
+async def cluster(context: Context) -> Iterable[Verdict]:
+    """Finds the set-ups in which Citus stops jobs, or lets a job and its rows commit apart."""
+    facts = await context.db.citus()
+    if facts is None:
+        return []
+    try:
+        refuse_managed(facts, context.schema)
+    except CitusUnsupported as error:
+        what, _, remedy = str(error).partition(". ")
+        return [problem(what, remedy)]
+    if (await context.db.installed()).version is None:
+        return await _without_queue(context, facts)
+    found = [
+        warning(
+            f"table {table} has a foreign key to the queue. If it also gets one to a reference table, Citus takes "
+            "over the queue's table for good, and no job ends any more",
+            f"`alter table {table} drop constraint {key}`",
+        )
+        for table, key in await context.db.citus_referring()
+    ]
+    if facts.place == "coordinator":
+        found += await _coordinator(context, facts)
+    elif facts.place == "node":
+        found += await _node(context)
+    else:
+        found.append(note("this Citus server is in no cluster yet", "when it is in one, run `supervisor migrate`"))
+    return found or [ok(f"the queue is local to this Citus {facts.place}")]
+
+
+async def _without_queue(context: Context, facts: CitusFacts) -> list[Verdict]:
+    if facts.place != "node":
+        return []
+    what = "this Citus node has no queue, and it cannot add jobs to a queue on the coordinator"
+    if await context.db.citus_copies():
+        return [
+            problem(
+                f"{what}. Schema {context.schema} only holds copies of that queue's functions",
+                "connect to the coordinator, or give the nodes queues of their own under another SUPERVISOR_SCHEMA",
+            )
+        ]
+    return [problem(what, "connect to the coordinator, or give this node a queue of its own: `supervisor migrate`")]
+
+
+async def _coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
+    found = []
+    if facts.one_phase:
+        found.append(
+            problem(
+                "this Citus coordinator commits a node's rows before the queue's: a crash can lose a job, or repeat "
+                "what job.transaction() has written",
+                "`supervisor migrate`",
+            )
+        )
+    if facts.others:
+        found.append(
+            warning(
+                "the queue is on a Citus coordinator: after a fault of a node, a job can run before its rows there "
+                "are visible",
+                "let handlers fail if a row is missing, or give each node a queue of its own (docs/shards.md)",
+            )
+        )
+    if copies := await context.db.citus_copies():
+        found.append(
+            note(
+                f"Citus has copied {copies} functions of schema {context.schema} to the nodes",
+                "queues on the nodes need another SUPERVISOR_SCHEMA",
+            )
+        )
+    return found
+
+
+async def _node(context: Context) -> list[Verdict]:
+    found = []
+    for server, answered, sessions in await context.db.citus_crossing():
+        if not answered:
+            found.append(note(f"Citus server {server} did not say whether sessions of this node use its rows"))
+        elif sessions:
+            names = ", ".join(f"{n} of {name or 'no name'}" for name, n in Counter(sessions).most_common(5))
+            found.append(
+                warning(
+                    f"sessions of this node have used rows on {server} ({names}). If they enqueue or run jobs, they "
+                    "are on the wrong node: a crash can lose a job, or repeat what job.transaction() has written",
+                    "connect to the node that node_of() names, and drain a tenant before its shard moves",
+                )
+            )
+    return found

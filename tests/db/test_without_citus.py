@@ -1,0 +1,27 @@
+"""A database without Citus gets nothing of what Citus needs. The tests with Citus are in citus/."""
+
+import pytest
+
+from supervisor import node_of
+from supervisor.db.schema.script import script
+from supervisor.errors import NodeUnknown
+from tests.support.database import Database
+
+TRACES = """
+select (select count(*) from pg_namespace where nspname ~ 'citus'),
+       (select count(*) from pg_trigger where tgname = 'two_phase'),
+       current_setting('citus.enable_ddl_propagation', true)
+"""
+
+
+def test_a_migration_leaves_no_schema_trigger_or_setting(db: Database) -> None:
+    with db.connect(autocommit=False) as conn:
+        conn.execute(script("second").encode())
+        assert conn.execute(TRACES).fetchall() == [(0, 0, None)]
+
+
+def test_node_of_says_that_citus_is_missing_and_the_transaction_goes_on(db: Database) -> None:
+    with db.connect(autocommit=False) as conn:
+        with pytest.raises(NodeUnknown, match="does not have the extension citus"):
+            node_of(conn, "effects", 7)
+        assert conn.execute("select count(*) from effects").fetchall() == [(0,)]
