@@ -22,6 +22,7 @@ and does not disturb the workers. Alert rules and a dashboard for Grafana are in
 * **Your own metrics** in handlers are included. Create them with prometheus_client when the module is imported.
 * **Labels are bounded.** `queue` and `kind` take the names that appear in handlers and settings, at most {MAX_LABELS}
   each. All other names become `other`.
+* **A [named database](fleet.md)** adds the label `database` to every series.
 * **Counters** start at 0 with the service, and keep their value when workers die or are replaced. A run that a worker
   had stored is counted even if the worker was killed at that moment. The count of steps may then miss one.
 

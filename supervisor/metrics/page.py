@@ -5,6 +5,7 @@ skipped. So are files named after a pid: they come from programs that a handler 
 """
 
 import contextlib
+import copy
 import glob
 import json
 import os
@@ -103,19 +104,36 @@ class _ProcessWithoutProc(Collector):
             yield GaugeMetricFamily("process_resident_memory_bytes", "The most resident memory so far.", most)
 
 
+class _OfDatabase(Collector):
+    """The series of *inner* with the label `database`. A handler's metric that has such a label keeps its own."""
+
+    def __init__(self, inner: Collector, name: str) -> None:
+        self._inner = inner
+        self._label = {"database": name}
+
+    def collect(self) -> Iterator[Metric]:
+        for metric in map(copy.copy, self._inner.collect()):
+            metric.samples = [one._replace(labels=self._label | one.labels) for one in metric.samples]
+            yield metric
+
+
 def render(
-    directory: str | os.PathLike[str], facts: Iterable[Collector] = (), *, only: Container[str] | None = None
+    directory: str | os.PathLike[str],
+    facts: Iterable[Collector] = (),
+    *,
+    only: Container[str] | None = None,
+    database: str | None = None,
 ) -> bytes:
     """The page in Prometheus' text format: the sums of all writers, *facts*, and the process metrics of the caller.
 
     Args:
         only: The names of the metrics to take from the files, without `_total`. None takes all.
+        database: The name of the database, as a label of every series.
     """
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Files(directory, only))
-    for fact in facts:
-        registry.register(fact)
-    registry.register(ProcessCollector(registry=None) if has_proc() else _ProcessWithoutProc())
+    process = ProcessCollector(registry=None) if has_proc() else _ProcessWithoutProc()
+    for collector in (_Files(directory, only), *facts, process):
+        registry.register(collector if database is None else _OfDatabase(collector, database))
     return generate_latest(registry)
 
 

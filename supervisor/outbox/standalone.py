@@ -144,7 +144,7 @@ async def _run(role: Role, settings: Settings, database_url: str, directory: Pat
     health, facts = RoleHealth(role), metrics.Gauges()
     server = HealthServer(
         health,
-        lambda: metrics.render(directory, [facts], only=_COUNTED),
+        lambda: metrics.render(directory, [facts], only=_COUNTED, database=settings.database_name),
         host=settings.health_host,
         port=port,
     )

@@ -106,6 +106,63 @@ def test_the_check_of_a_release_runs_before_the_migration_with_all_that_it_has()
     assert "initContainers" not in pods(hooks(full_chart()))[MIGRATE]["spec"]
 
 
+FLEET = "--set=databases={eu,US_2},relay.enabled=true,dashboard.enabled=true"
+OF_FLEET = {"eu": "supervisor-db-eu", "US_2": "supervisor-db-us-2"}
+
+
+def test_each_of_several_databases_has_its_own_pods_and_all_share_the_migration_and_the_dashboard() -> None:
+    manifests = chart(FLEET)
+    found = pods(manifests)
+    assert {name: variables(pod).get("SUPERVISOR_DATABASE_NAME") for name, pod in found.items()} == {
+        "supervisor-db-eu": "eu",
+        "supervisor-db-us-2": "US_2",
+        "supervisor-relay-db-eu": "eu",
+        "supervisor-relay-db-us-2": "US_2",
+        "supervisor-dashboard": None,
+        MIGRATE: None,
+    }
+    for pod in found.values():
+        assert variables(pod)["SUPERVISOR_DATABASES_FILE"] == "/run/secrets/supervisor/url"
+        assert "SUPERVISOR_DATABASE_URL_FILE" not in variables(pod)
+    for one in manifests:
+        if one["kind"] in ("Deployment", "PodDisruptionBudget"):
+            wanted = one["spec"]["selector"]["matchLabels"].items()
+            chosen = [name for name, pod in found.items() if wanted <= pod["metadata"]["labels"].items()]
+            assert chosen == [one["metadata"]["name"]]
+
+
+@pytest.mark.parametrize(("database", "name"), OF_FLEET.items())
+def test_each_of_several_databases_is_scaled_by_its_own_backlog(database: str, name: str) -> None:
+    hpa = of_kind(chart(FLEET, "--set=autoscaling.scaler=hpa"), "HorizontalPodAutoscaler", name)["spec"]
+    assert hpa["scaleTargetRef"]["name"] == name
+    assert hpa["metrics"][0]["external"]["metric"]["selector"] == {"matchLabels": {"database": database}}
+
+    keda = of_kind(chart(FLEET, "--set=autoscaling.scaler=keda-prometheus"), "ScaledObject", name)["spec"]
+    assert keda["scaleTargetRef"]["name"] == name
+    query = keda["triggers"][0]["metadata"]["query"]
+    assert re.findall(r'supervisor_\w+(?:\{database="(\w+)"[,}])?', query) == [database] * 5
+
+    manifests = chart(FLEET, "--set=autoscaling.scaler=keda-postgres,autoscaling.database.secret=for-keda")
+    login = of_kind(manifests, "ScaledObject", name)["spec"]["triggers"][0]["authenticationRef"]["name"]
+    [address] = of_kind(manifests, "TriggerAuthentication", login)["spec"]["secretTargetRef"]
+    assert (address["name"], address["key"]) == ("for-keda", database)
+
+
+@pytest.mark.parametrize(
+    ("values", "why"),
+    [
+        ("databases={a_b,a-b}", "the same names"),
+        ("autoscaling.scaler=keda-postgres", "a key for each"),
+        ("autoscaling.scaler=keda-prometheus,autoscaling.prometheus.query=up", "the same figure"),
+        ("settings.SUPERVISOR_DATABASE_NAME=eu", "each pod its own"),
+        ("settings.SUPERVISOR_CONSUME=a=b", "in any of them"),
+    ],
+)
+def test_values_that_would_mix_several_databases_are_refused(values: str, why: str) -> None:
+    with pytest.raises(AssertionError, match=why):
+        chart(FLEET, f"--set={values}")
+
+
 def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     other = chart(f"--values={ROOT}/tests/deploy/kubernetes/full-values.yaml", release="mail")
     for one in other:

@@ -120,8 +120,19 @@ def test_every_name_and_label_in_use_exists() -> None:
     for expression in expressions():
         for name, matchers in re.findall(r"\b((?:supervisor|process)_[a-z_]+)\s*(?:\{([^}]*)\})?", expression):
             assert name in known or name in OF_THE_CLIENT, f"{name} in {expression}"
-            labels = set(re.findall(r"(\w+)\s*[=!]~?\s*\"", matchers)) - {"job", "instance"}
+            labels = set(re.findall(r"(\w+)\s*[=!]~?\s*\"", matchers)) - {"job", "instance", "database"}
             assert labels <= set(known.get(name, ())), f"{labels} of {name} in {expression}"
+
+
+def test_no_alert_and_no_panel_mixes_the_figures_of_two_databases() -> None:
+    for rule in alerts():
+        for labels in re.findall(r"\b(?:by|on) \(([^)]*)\)", rule["expr"]):
+            assert "database" in labels.split(", "), rule["alert"]
+        assert not re.search(r"\b(sum|max|min|avg|count) ?\(", rule["expr"]), rule["alert"]
+        assert "$labels.database" in rule["annotations"]["summary"], rule["alert"]
+    for expression in (target["expr"] for one in panels() for target in one["targets"]):
+        metrics = re.findall(r"\b(?:supervisor|process)_[a-z_]+", expression)
+        assert expression.count('database="$database"') == len(metrics), expression
 
 
 def test_every_metric_is_on_the_dashboard() -> None:

@@ -12,6 +12,9 @@ imagePullSecrets: []
 database:
   secret: supervisor-database
   key: url
+# Names of several databases (docs/fleet.md). Each gets its own pods and its own scaler. The key above then holds the
+# list of named addresses, as SUPERVISOR_DATABASES takes it.
+databases: []
 
 # Any setting of docs/settings.md that is no secret. A change replaces the pods.
 settings:
@@ -87,10 +90,11 @@ autoscaling:
   # For keda-postgres. KEDA connects from its own namespace, so the address needs the full name of the host.
   database:
     secret: ""  # empty: the Secret of the pods
-    key: url
+    key: url  # with `databases`, the name of each is its key
   prometheus:
     address: http://prometheus-operated.monitoring.svc:9090
-    # If this Prometheus scrapes services of several databases, add a label that selects yours to each metric.
+    # If this Prometheus scrapes other installations too, add a label that selects yours to each metric.
+    # With `databases`, the chart adds the label database.
     query: >-
       max(max by (queue) (supervisor_queue_oldest_seconds{status="due"})
       unless max by (queue) (supervisor_queue_paused{queue!="other"}) == 1

@@ -993,3 +993,35 @@ tests:
       - eval_time: 30m
         alertname: SupervisorGatesUnlooked
         exp_alerts: []
+  - name: SupervisorAbsent names the one database that has lost its services
+    interval: 1m
+    input_series:
+      - series: 'supervisor_ready{job="s",instance="a",database="eu"}'
+        values: '1x60'
+      - series: 'supervisor_ready{job="s",instance="b",database="us"}'
+        values: '1x10 stale'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorAbsent
+        exp_alerts:
+          - exp_labels: {database: us, severity: critical}
+            exp_annotations:
+              summary: 'us: Prometheus sees no supervisor.'
+              description: 'No supervisor runs, or Prometheus cannot reach the health port of any. Jobs may wait unnoticed.'
+              runbook: 'docs/operations.md#supervisorabsent'
+  - name: SupervisorNoWorker is not silenced by the workers of another database
+    interval: 1m
+    input_series:
+      - series: 'supervisor_workers{job="s",instance="a",database="eu",state="ready"}'
+        values: '4x60'
+      - series: 'supervisor_workers{job="s",instance="b",database="us",state="ready"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorNoWorker
+        exp_alerts:
+          - exp_labels: {job: s, database: us, severity: critical}
+            exp_annotations:
+              summary: 'us: No worker is ready.'
+              description: 'None of the instances of s has a ready worker. No jobs run.'
+              runbook: 'docs/operations.md#supervisornoworker'

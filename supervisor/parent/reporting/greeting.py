@@ -26,7 +26,8 @@ def greet(settings: Settings, fleet: Fleet, health_port: int | None) -> None:
     workers = f"{settings.processes} worker{'s' if settings.processes != 1 else ''}"
     _say("", f"pg-supervisor {VERSION}, {workers} (every event: SUPERVISOR_LOG_FORMAT=console)")
     schema = f", schema {settings.schema_}" if "schema" in chosen else ""
-    _say("database", (shown["database_url"] or "embedded PostgreSQL (no SUPERVISOR_DATABASE_URL)") + schema)
+    name = f"{settings.database_name}: " if settings.database_name else ""
+    _say("database", name + (shown["database_url"] or "embedded PostgreSQL (no SUPERVISOR_DATABASE_URL)") + schema)
     if "queues" in chosen:
         _say("queues", shown["queues"])
     if health_port is not None and "health_port" in chosen:

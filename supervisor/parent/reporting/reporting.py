@@ -39,7 +39,7 @@ class Reporting:
         if settings.health_port is not None:
             self._server = HealthServer(
                 common.health,
-                lambda: metrics.render(common.metrics_dir, [gauges]),
+                lambda: metrics.render(common.metrics_dir, [gauges], database=settings.database_name),
                 host=settings.health_host,
                 port=settings.health_port,
             )

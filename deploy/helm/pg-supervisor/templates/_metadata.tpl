@@ -5,7 +5,21 @@
 {{- .Values.fullnameOverride | default (ternary $release (print $release "-supervisor") (contains "supervisor" $release)) -}}
 {{- end }}
 
-{{/* Selects the pods of one "component", or all pods without it. Kubernetes cannot change a Deployment's selector. */}}
+{{/* The name of a database, as names and labels of Kubernetes can hold it. */}}
+{{- define "pg-supervisor.slug" -}}
+{{- . | lower | replace "_" "-" | trimAll "-" -}}
+{{- end }}
+
+{{/* An object's name. Optional: a "suffix", and the database that it is "of". */}}
+{{- define "pg-supervisor.objectName" -}}
+{{- list (include "pg-supervisor.name" .root) .suffix | compact | join "-" -}}
+{{- with .of }}-db-{{ include "pg-supervisor.slug" . }}{{ end -}}
+{{- end }}
+
+{{/*
+Selects the pods of one "component", or all pods without it; with "of", only those of that database.
+Kubernetes cannot change a Deployment's selector.
+*/}}
 {{- define "pg-supervisor.selector" -}}
 app.kubernetes.io/name: pg-supervisor
 {{- if and .root.Values.selectByInstance (not .root.Values.kustomize) }}
@@ -14,15 +28,18 @@ app.kubernetes.io/instance: {{ quote .root.Release.Name }}
 {{- with .component }}
 app.kubernetes.io/component: {{ . }}
 {{- end }}
+{{- with .of }}
+pg-supervisor/database: {{ include "pg-supervisor.slug" . | quote }}
+{{- end }}
 {{- end }}
 
 {{/*
-An object's metadata. Optional: "suffix" of the name, "component", more "labels" and "annotations".
+An object's metadata. Optional: "suffix" and "of" for the name, "component", more "labels" and "annotations".
 "late" makes Argo CD apply the object after the migration.
 */}}
 {{- define "pg-supervisor.metadata" -}}
 metadata:
-  name: {{ list (include "pg-supervisor.name" .root) .suffix | compact | join "-" }}
+  name: {{ include "pg-supervisor.objectName" . }}
   {{- if not .root.Values.kustomize }}
   namespace: {{ quote .root.Release.Namespace }}
   {{- end }}

@@ -66,7 +66,11 @@ envFrom:
 {{- end }}
 env:
   {{- with $values.env }}{{ toYaml . | nindent 2 }}{{ end }}
-  - name: SUPERVISOR_DATABASE_URL_FILE
+  {{- with .of }}
+  - name: SUPERVISOR_DATABASE_NAME
+    value: {{ quote . }}
+  {{- end }}
+  - name: {{ if $values.databases }}SUPERVISOR_DATABASES_FILE{{ else }}SUPERVISOR_DATABASE_URL_FILE{{ end }}
     value: /run/secrets/supervisor/{{ .own.database.key | default $values.database.key }}
 {{- end }}
 

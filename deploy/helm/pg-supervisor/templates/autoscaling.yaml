@@ -1,8 +1,25 @@
-{{- $name := include "pg-supervisor.name" . }}
-{{- $metadata := include "pg-supervisor.metadata" (dict "root" . "late" true) }}
-{{- with .Values.autoscaling }}
+{{- /* A "query" of PromQL, with each of our metrics narrowed to the database that it is "of", if there is one. */}}
+{{- define "pg-supervisor.query" }}
+{{- $query := .query }}
+{{- with .of }}
+{{- $metric := `((?:^|[^"'\w:])supervisor_\w+)` }}
+{{- $query = regexReplaceAll (print $metric `\s*\{`) $query (printf `${1}{database=%q,` .) }}
+{{- $query = regexReplaceAll (print $metric `([^\w{]|$)`) $query (printf `${1}{database=%q}${2}` .) }}
+{{- if eq $query $.query }}
+{{- fail "autoscaling.prometheus.query has no metric supervisor_...: all databases would be scaled by the same figure" }}
+{{- end }}
+{{- end }}
+{{- $query }}
+{{- end }}
+
+{{- range $of := .Values.databases | default (list "") }}
+{{- $name := include "pg-supervisor.objectName" (dict "root" $ "of" $of) }}
+{{- $metadata := include "pg-supervisor.metadata" (dict "root" $ "of" $of "late" true) }}
+{{- $login := dict "root" $ "of" $of "suffix" "database" }}
+{{- with $.Values.autoscaling }}
 
 {{- if eq .scaler "hpa" }}
+---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 {{ $metadata }}
@@ -18,6 +35,11 @@ spec:
       external:
         metric:
           name: supervisor_queue_oldest_due_seconds
+          {{- with $of }}
+          selector:
+            matchLabels:
+              database: {{ quote . }}
+          {{- end }}
         target:
           type: Value
           # Seconds that due jobs may wait.
@@ -26,6 +48,7 @@ spec:
     {{- toYaml .behavior | nindent 4 }}
 
 {{- else if hasPrefix "keda-" .scaler }}
+---
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 {{ $metadata }}
@@ -51,7 +74,7 @@ spec:
       metricType: Value
       metadata:
         serverAddress: {{ quote .prometheus.address }}
-        query: {{ quote .prometheus.query }}
+        query: {{ include "pg-supervisor.query" (dict "query" .prometheus.query "of" $of) | quote }}
         # Seconds that due jobs may wait.
         threshold: {{ quote .targetAgeSeconds }}
         activationThreshold: "1"
@@ -60,7 +83,7 @@ spec:
     - type: postgresql
       metricType: Value
       authenticationRef:
-        name: {{ $name }}-database
+        name: {{ include "pg-supervisor.objectName" $login }}
       metadata:
         # Seconds that the oldest due job of any lane has waited. One index entry per lane, however long the queue.
         # A queue that is paused or at its limit does not count: more pods would not start its jobs.
@@ -81,14 +104,15 @@ spec:
 ---
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
-{{ include "pg-supervisor.metadata" (dict "root" $ "suffix" "database") }}
+{{ include "pg-supervisor.metadata" $login }}
 spec:
   secretTargetRef:
     - parameter: connection
       {{- $address := ternary .database $.Values.database (not (empty (.database).secret)) }}
       name: {{ toYaml $address.secret }}
-      key: {{ toYaml $address.key }}
+      key: {{ $of | default $address.key | toYaml }}
   {{- end }}
 {{- end }}
 
+{{- end }}
 {{- end }}

@@ -8,6 +8,8 @@
 {{- $secret := "settings are stored in a ConfigMap. Put it into a Secret and name that in " }}
 {{- $refused := dict
   "SUPERVISOR_DATABASE_URL" (print $secret "database.secret")
+  "SUPERVISOR_DATABASES" (print $secret "database.secret")
+  "SUPERVISOR_LISTEN_DATABASES" (print $secret "envFrom")
   "SUPERVISOR_OUTBOX_URL" (print $secret "relay.broker.secret")
   "SUPERVISOR_DASHBOARD_TOKEN" (print $secret "dashboard.token.secret")
   "SUPERVISOR_DASHBOARD_PASSWORD" (print $secret "envFrom")
@@ -15,6 +17,7 @@
   "SUPERVISOR_CONSUME_URL" (print $secret "envFrom")
   "SUPERVISOR_PAYLOAD_KEYS" (print $secret "envFrom")
   "SUPERVISOR_DATABASE_URL_FILE" "the chart mounts database.secret"
+  "SUPERVISOR_DATABASES_FILE" "the chart mounts database.secret if databases has names"
   "SUPERVISOR_DASHBOARD_TOKEN_FILE" "the chart mounts dashboard.token.secret"
   "SUPERVISOR_DASHBOARD_HOST" "the dashboard has its own pods. Set dashboard.enabled"
   "SUPERVISOR_DASHBOARD_PORT" "the dashboard has its own pods. Set dashboard.enabled"
@@ -26,6 +29,32 @@
 {{- range $setting, $why := $refused }}
 {{- if hasKey $.Values.settings $setting }}
 {{- fail (printf "remove settings.%s: %s" $setting $why) }}
+{{- end }}
+{{- end }}
+
+{{- $taken := dict }}
+{{- $keda := hasPrefix "keda-" .Values.autoscaling.scaler }}
+{{- range .Values.databases }}
+{{- $slug := include "pg-supervisor.slug" . | required (printf "databases: %q has no letter or digit" .) }}
+{{- if hasKey $taken $slug }}
+{{- fail (printf "databases: %q and %q would give their objects the same names" (get $taken $slug) .) }}
+{{- end }}
+{{- $_ := set $taken $slug . }}
+{{- $object := include "pg-supervisor.objectName" (dict "root" $ "of" .) }}
+{{- /* KEDA puts keda-hpa- before the name, and takes 63 characters. */}}
+{{- if and $keda (gt (len $object) 54) }}
+{{- fail (printf "%q is too long for KEDA, which takes 54 characters. Set a shorter fullnameOverride" $object) }}
+{{- end }}
+{{- end }}
+{{- if .Values.databases }}
+{{- if .Values.settings.SUPERVISOR_DATABASE_NAME }}
+{{- fail "remove settings.SUPERVISOR_DATABASE_NAME: with databases, the chart gives each pod its own" }}
+{{- end }}
+{{- if .Values.settings.SUPERVISOR_CONSUME }}
+{{- fail "remove settings.SUPERVISOR_CONSUME: with databases, an event would become a job in any of them. Run `supervisor consume --database NAME`" }}
+{{- end }}
+{{- if and (eq .Values.autoscaling.scaler "keda-postgres") (not (.Values.autoscaling.database).secret) }}
+{{- fail "KEDA cannot read a list of addresses: set autoscaling.database.secret to a Secret with a key for each of databases" }}
 {{- end }}
 {{- end }}
 

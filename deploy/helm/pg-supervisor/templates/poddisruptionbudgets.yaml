@@ -1,6 +1,7 @@
+{{- range $of := .Values.databases | default (list "") }}
 {{- range $component, $suffix := dict "supervisor" "" "relay" "relay" }}
 {{- if and $.Values.podDisruptionBudget.enabled (or (eq $component "supervisor") $.Values.relay.enabled) }}
-{{- $it := dict "root" $ "component" $component "suffix" $suffix "late" true }}
+{{- $it := dict "root" $ "of" $of "component" $component "suffix" $suffix "late" true }}
 ---
 # maxUnavailable, not minAvailable: a node can be drained even if there is only one replica.
 apiVersion: policy/v1
@@ -13,5 +14,6 @@ spec:
   selector:
     matchLabels:
       {{- include "pg-supervisor.selector" $it | nindent 6 }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,9 +1,11 @@
-{{- $relay := .Values.relay -}}
-{{- $it := dict "root" . "component" "relay" "suffix" "relay" "own" $relay "late" true
-  "settings" (print (include "pg-supervisor.name" .) "-settings")
+{{- range $of := .Values.databases | default (list "") }}
+{{- $relay := $.Values.relay }}
+{{- $it := dict "root" $ "of" $of "component" "relay" "suffix" "relay" "own" $relay "late" true
+  "settings" (print (include "pg-supervisor.name" $) "-settings")
   "spread" (list "kubernetes.io/hostname")
   "secret" (dict "volume" "broker" "folder" "broker" "name" $relay.broker.secret)
--}}
+}}
+---
 # The relay sends the events of the outbox to a broker (docs/outbox.md). It has no replicas until you turn it on.
 #
 # Relays have their own pods: they scale with events, and an outage of the broker leaves the other pods ready.
@@ -26,7 +28,7 @@ spec:
     {{- include "pg-supervisor.podMetadata" $it | nindent 4 }}
     spec:
       {{- include "pg-supervisor.pod" $it | nindent 6 }}
-      terminationGracePeriodSeconds: {{ include "pg-supervisor.grace" . }}
+      terminationGracePeriodSeconds: {{ include "pg-supervisor.grace" $ }}
       containers:
         - name: relay
           {{- include "pg-supervisor.container" $it | nindent 10 }}
@@ -36,5 +38,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-          {{- include "pg-supervisor.probes" . | nindent 10 }}
+          {{- include "pg-supervisor.probes" $ | nindent 10 }}
       {{- include "pg-supervisor.volumes" $it | nindent 6 }}
+{{- end }}

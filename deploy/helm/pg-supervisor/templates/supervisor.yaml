@@ -1,7 +1,9 @@
-{{- $it := dict "root" . "component" "supervisor" "own" .Values "late" true
-  "settings" (print (include "pg-supervisor.name" .) "-settings")
+{{- range $of := .Values.databases | default (list "") }}
+{{- $it := dict "root" $ "of" $of "component" "supervisor" "own" $.Values "late" true
+  "settings" (print (include "pg-supervisor.name" $) "-settings")
   "spread" (list "kubernetes.io/hostname" "topology.kubernetes.io/zone")
--}}
+}}
+---
 # The pods that run jobs.
 #
 # preStop starts the drain and waits for it: running jobs finish, and the others are given back. SIGTERM then finds
@@ -10,8 +12,8 @@ apiVersion: apps/v1
 kind: Deployment
 {{ include "pg-supervisor.metadata" $it }}
 spec:
-  {{- if eq .Values.autoscaling.scaler "none" }}
-  replicas: {{ .Values.replicas }}
+  {{- if eq $.Values.autoscaling.scaler "none" }}
+  replicas: {{ $.Values.replicas }}
   {{- end }}
   revisionHistoryLimit: 5
   selector:
@@ -26,7 +28,7 @@ spec:
     {{- include "pg-supervisor.podMetadata" $it | nindent 4 }}
     spec:
       {{- include "pg-supervisor.pod" $it | nindent 6 }}
-      terminationGracePeriodSeconds: {{ include "pg-supervisor.grace" . }}
+      terminationGracePeriodSeconds: {{ include "pg-supervisor.grace" $ }}
       containers:
         - name: supervisor
           {{- include "pg-supervisor.container" $it | nindent 10 }}
@@ -34,9 +36,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-          {{- include "pg-supervisor.probes" . | nindent 10 }}
+          {{- include "pg-supervisor.probes" $ | nindent 10 }}
           lifecycle:
             preStop:
               exec:
                 command: [supervisor, drain, --wait]
       {{- include "pg-supervisor.volumes" $it | nindent 6 }}
+{{- end }}

@@ -5,11 +5,11 @@
 #     - seriesQuery: supervisor_queue_oldest_seconds{status="due"}
 #       name: {as: supervisor_queue_oldest_due_seconds}
 #       metricsQuery: >-
-#         max(max by (queue) (supervisor_queue_oldest_seconds{status="due"})
-#         unless max by (queue) (supervisor_queue_paused{queue!="other"}) == 1
-#         unless sum by (queue) (max by (queue, reason) (supervisor_queue_held_jobs))
-#         >= max by (queue) (supervisor_queue_jobs{status="due"}))
-#         or 0 * max(supervisor_queue_oldest_seconds)
+#         max(max by (queue) (supervisor_queue_oldest_seconds{status="due",<<.LabelMatchers>>})
+#         unless max by (queue) (supervisor_queue_paused{queue!="other",<<.LabelMatchers>>}) == 1
+#         unless sum by (queue) (max by (queue, reason) (supervisor_queue_held_jobs{<<.LabelMatchers>>}))
+#         >= max by (queue) (supervisor_queue_jobs{status="due",<<.LabelMatchers>>}))
+#         or 0 * max(supervisor_queue_oldest_seconds{<<.LabelMatchers>>})
 #       resources: {namespaced: false}
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
