@@ -66,7 +66,7 @@ class ApplicationService:
             self.database_url = stack.enter_context(database(settings))
             if self._migrate:
                 with refusals(settings.schema_):
-                    migrate(self.database_url, settings.schema_)
+                    migrate(self.database_url, settings.schema_, database_name=settings.database_name)
             if settings.application_service:
                 from supervisor.attached.keeper import Keeper
                 from supervisor.attached.service_process import ServiceSpec

@@ -226,5 +226,9 @@ def _hide_addresses() -> None:
     environment = {**os.environ, **moved}
     for name in moved:
         environment.pop(f"{name}_FILE", None)  # the option overrides the variable that names a file
+    if "SUPERVISOR_DATABASE_URL" in moved:  # and the list of several
+        for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_LISTEN_DATABASES"):
+            environment.pop(name, None)
+            environment.pop(f"{name}_FILE", None)
     sys.stdout.flush()
     os.execve(sys.executable, [sys.orig_argv[0], *kept], environment)  # noqa: S606 - it starts only itself

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+import math
+import threading
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -11,6 +13,10 @@ from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
+    from supervisor.settings import Settings
+
+_AT_ONCE: Final = 4
+"""How many databases are checked at a time. Each has processes that import the handlers."""
 
 
 def check(
@@ -44,6 +50,7 @@ def check(
     """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems."""
     from supervisor.cli import output
     from supervisor.cli.common import load
+    from supervisor.cli.each_database import EachDatabase, patience_s
     from supervisor.db.configured_database import database
     from supervisor.db.queries.preflight import Wanted
     from supervisor.errors import SchemaMissing
@@ -51,19 +58,33 @@ def check(
     from supervisor.preflight.findings import LEVELS, Findings
     from supervisor.runtime import exit_codes
 
-    settings = load(database_url=database_url, schema=schema, handlers=handlers)
-    with database(settings) as url:
-        try:
-            findings = caller.check(url, settings, Wanted(queue or [], ignore_kind or [], dead), limit_s=time_limit)
-        except SchemaMissing:
-            if not if_migrated:
-                raise
-            findings = Findings()
-    if as_json:
-        output.print_json(findings.document())
+    settings = load(several=True, database_url=database_url, schema=schema, handlers=handlers)
+    room = threading.Semaphore(_AT_ONCE)
+
+    def work(one: Settings) -> Findings:
+        with database(one) as url, room:
+            try:
+                return caller.check(url, one, Wanted(queue or [], ignore_kind or [], dead), limit_s=time_limit)
+            except SchemaMissing:
+                if not if_migrated:
+                    raise
+                return Findings()
+
+    if settings.database_names:
+        rounds = math.ceil(len(settings.database_names) / _AT_ONCE)
+        each = EachDatabase(settings, work, limit_s=(rounds + 1) * patience_s(settings) + rounds * time_limit)
+        each.run(None if as_json else _show)
+        if as_json:
+            output.print_json(each.document(Findings.document))
+        each.exit_if_failed()
+        found = list(each.results.values())
     else:
-        _show(findings)
-    worst = next((group.level for group in findings.groups), None)
+        found = [work(settings)]
+        if as_json:
+            output.print_json(found[0].document())
+        else:
+            _show(found[0])
+    worst = min((group.level for one in found for group in one.groups), key=LEVELS.index, default=None)
     if worst is not None and fail_on is not FailOn.NEVER and LEVELS.index(worst) <= LEVELS.index(fail_on.value):
         raise typer.Exit(exit_codes.PROBLEMS if worst == "problem" else exit_codes.WARNINGS)
 

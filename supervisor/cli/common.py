@@ -52,6 +52,7 @@ def set_up_log(settings: Settings) -> None:
     from supervisor.settings import unknown_variables
 
     log.configure(settings.log_format, settings.log_level)
+    log.bind_process(**settings.log_fields)
     for line in unknown_variables():
         log.get_logger("settings").warning("setting.unknown", reason=line)
     for line in settings.odd_words():
@@ -75,6 +76,7 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[Connect
             settings.schema_,
             statement_timeout_s=settings.statement_timeout_s,
             connect_timeout_s=settings.connect_timeout_s,
+            name=settings.database_name,
         ) as conn,
     ):
         if not dry_run:
@@ -100,7 +102,7 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
     with database(settings) as url:
         if migrate_first:
             with refusals(settings.schema_):
-                migrate(url, settings.schema_)
+                migrate(url, settings.schema_, database_name=settings.database_name)
         if not reload:
             return run_parent(settings, url, systemd=systemd)
         from supervisor.cli.reload import run_reloading

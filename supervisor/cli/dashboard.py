@@ -1,5 +1,6 @@
 """`supervisor dashboard`: serves the dashboard in a process of its own."""
 
+from contextlib import nullcontext
 from typing import Annotated
 
 import typer
@@ -28,13 +29,14 @@ def dashboard(
     from supervisor.dashboard.http_server import serve
 
     settings = load(
+        several=True,
         dashboard_host=host,
         dashboard_port=port,
         dashboard_read_only=read_only,
         database_url=database_url,
         schema=schema,
     )
-    with database(settings) as url:
+    with nullcontext() if settings.database_names else database(settings) as url:
         run_fast(serve(settings, url, on_serving=_print_address))
 
 

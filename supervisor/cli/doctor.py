@@ -10,7 +10,9 @@ import typer
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from supervisor.doctor import Report
+    from collections.abc import Callable
+
+    from supervisor.doctor import Level, Report
     from supervisor.settings import Settings
 
 
@@ -54,10 +56,14 @@ def doctor(
     from supervisor.cli import output
     from supervisor.doctor import Finding, Level, Report
     from supervisor.errors import SettingsInvalid
-    from supervisor.runtime import exit_codes
 
     try:
-        report = _examine(_load(database_url, schema), role, long_s)
+        settings = _load(database_url, schema)
+        examine = _examiner(settings, role, long_s)
+        if settings.database_names:
+            _end(_examine_each(settings, examine, quiet=quiet, as_json=as_json), fail_on)
+            return
+        report = examine(settings)
     except SettingsInvalid as error:
         report = Report(
             tuple(Finding("settings", Level.PROBLEM, line, "correct this setting") for line in error.problems)
@@ -66,8 +72,33 @@ def doctor(
         output.print_json(report.document())
     else:
         _show(report, quiet=quiet)
-    if fail_on is not FailOn.NEVER and report.worst.rank >= Level(fail_on.value).rank:
-        raise typer.Exit(exit_codes.PROBLEMS if report.worst is Level.PROBLEM else exit_codes.WARNINGS)
+    _end(report.worst, fail_on)
+
+
+def _end(worst: Level, fail_on: FailOn) -> None:
+    from supervisor.doctor import Level
+    from supervisor.runtime import exit_codes
+
+    if fail_on is not FailOn.NEVER and worst.rank >= Level(fail_on.value).rank:
+        raise typer.Exit(exit_codes.PROBLEMS if worst is Level.PROBLEM else exit_codes.WARNINGS)
+
+
+def _examine_each(settings: Settings, examine: Callable[[Settings], Report], *, quiet: bool, as_json: bool) -> Level:
+    """Print the report of each database, and return the worst level. One that cannot be examined is a problem."""
+    from supervisor.cli import output
+    from supervisor.cli.each_database import EachDatabase
+    from supervisor.doctor import Level, Report
+
+    each = EachDatabase(settings, examine)  # each check has its own time limit
+    each.run(None if as_json else lambda report: _show(report, quiet=quiet))
+    levels = {name: each.results[name].worst if name in each.results else Level.PROBLEM for name in each.names}
+    worst = max(levels.values(), key=lambda level: level.rank)
+    if as_json:
+        output.print_json({"worst": str(worst), **each.document(Report.document)})
+    else:
+        summary = ", ".join(f"{name} {level}" for name, level in levels.items())
+        output.console().print(f"== all databases: {summary}", style=STYLES[worst])
+    return worst
 
 
 def _load(database_url: str | None, schema: str | None) -> Settings:
@@ -81,20 +112,25 @@ def _load(database_url: str | None, schema: str | None) -> Settings:
     return settings
 
 
-def _examine(settings: Settings, role: Purpose, long_s: float) -> Report:
+def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Settings], Report]:
+    """The function that examines one database. The handlers are imported once, for all."""
     from supervisor.cli.kinds import kinds
     from supervisor.db.configured_database import database
     from supervisor.doctor import Finding, Level, Report, Thresholds
     from supervisor.runtime.platform.loops import runner
 
     known, reason = kinds(settings.handlers) if role is Purpose.WORKER else (None, "")
-    with database(settings) as url, runner() as running:
-        report = running.run(_ask(settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
-    if not reason:
-        return report
     what = f"the handlers ({', '.join(settings.handlers)}) cannot be imported here: {reason}"
     remedy = "correct SUPERVISOR_HANDLERS, or run the doctor on a machine where the service runs"
-    return Report((Finding("handlers", Level.WARNING, what, remedy), *report.findings), report.skipped)
+
+    def examine(one: Settings) -> Report:
+        with database(one) as url, runner() as running:
+            report = running.run(_ask(one, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
+        if not reason:
+            return report
+        return Report((Finding("handlers", Level.WARNING, what, remedy), *report.findings), report.skipped)
+
+    return examine
 
 
 async def _ask(settings: Settings, url: str, role: Purpose, limits: object, known: frozenset[str] | None) -> Report:

@@ -1,12 +1,18 @@
 """`supervisor migrate` creates or upgrades the schema."""
 
+from __future__ import annotations
+
 import sys
 from contextlib import nullcontext
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Json, Schema
+
+if TYPE_CHECKING:
+    from supervisor.db.schema.migrate import MigrationReport
+    from supervisor.settings import Settings
 
 
 def migrate(
@@ -33,6 +39,7 @@ def migrate(
     """Create the schema, or upgrade it to this release."""
     from supervisor.cli import output
     from supervisor.cli.common import load
+    from supervisor.cli.each_database import EachDatabase
     from supervisor.cli.error_report import wrong_use
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
@@ -51,31 +58,52 @@ def migrate(
         raise wrong_use("--from", "needs --sql")
     if since is not None and not 0 <= since <= known_version():
         raise wrong_use("--from", f"must be 0 to {known_version()}, the version of this release")
-    settings = load(database_url=database_url, schema=schema)
+    settings = load(several=not as_sql, database_url=database_url, schema=schema)
     prefix = (role_prefix or settings.schema_) if roles else None
     if as_sql:
-        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix))
+        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name))
         return
     if prefix is not None and print_only:
         sys.stdout.write(role_script(settings.schema_, prefix))
         return
-    screen = output.console(stderr=True)
-    waiting = screen.status(f"migrating schema {settings.schema_}") if screen.is_terminal else nullcontext()
-    with database(settings, migrated=False) as url, waiting, refusals(settings.schema_):
-        report = apply(url, settings.schema_, role_prefix=prefix)
-    if as_json:
-        output.print_json(
-            {
-                "schema": report.schema,
-                "version_before": report.before,
-                "version": report.after,
-                "applied": list(report.applied),
-                "functions_installed": report.functions_installed,
-                "functions_of": report.functions_of,
-                "roles": list(report.roles),
-            }
-        )
+
+    def work(one: Settings) -> MigrationReport:
+        with database(one, migrated=False) as url, refusals(one.schema_):
+            return apply(url, one.schema_, role_prefix=prefix, database_name=one.database_name)
+
+    if settings.database_names:
+        each = EachDatabase(settings, work)
+        each.run(None if as_json else _show)
+        if as_json:
+            output.print_json(each.document(_document))
+        each.exit_if_failed()
         return
+    screen = output.console(stderr=True)
+    with screen.status(f"migrating schema {settings.schema_}") if screen.is_terminal else nullcontext():
+        report = work(settings)
+    if as_json:
+        output.print_json(_document(report))
+    else:
+        _show(report)
+
+
+def _document(report: MigrationReport) -> dict[str, Any]:
+    return {
+        "schema": report.schema,
+        "version_before": report.before,
+        "version": report.after,
+        "applied": list(report.applied),
+        "functions_installed": report.functions_installed,
+        "functions_of": report.functions_of,
+        "roles": list(report.roles),
+        **({} if report.named is None else {"named": report.named}),
+    }
+
+
+def _show(report: MigrationReport) -> None:
+    from supervisor.cli import output
+    from supervisor.runtime.id_ranges import ids_of
+
     out = output.console()
     for script in report.applied:
         out.print(f"applied   {script}", style="green")
@@ -83,6 +111,8 @@ def migrate(
         out.print("installed functions")
     if report.before == report.after:
         changed = "its functions were replaced" if report.functions_installed else "nothing to do"
+        if report.named is not None and not report.functions_installed:
+            changed = "it got its name"
         if report.functions_of is not None:
             changed = f"left the functions of release {report.functions_of}, which is newer than this one"
         out.print(f"schema {report.schema} is at version {report.after}: {changed}")
@@ -90,3 +120,6 @@ def migrate(
         out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
     for role in report.roles:
         out.print(f"granted   {role}")
+    if report.named is not None:
+        ids = ids_of(report.named)
+        out.print(f"named     {report.named}: new jobs get ids between {ids[0]} and {ids[-1]}")

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from rich.console import Console
     from rich.text import Text
 
+    from supervisor.cli.each_database import EachDatabase
     from supervisor.db.queries.status import DeadJob, EndedCounts, ParentRow, QueueDepth
+    from supervisor.settings import Settings
+
+_SUMMED: Final = ("due", "scheduled", "waiting", "running", "dead")
 
 
 def status(
@@ -24,27 +30,102 @@ def status(
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
+    from supervisor.cli.common import load
+    from supervisor.cli.each_database import EachDatabase, patience_s
+
+    settings = load(several=True, database_url=database_url, schema=schema)
+    if not settings.database_names:
+        found = _read(settings, dead)
+        if as_json:
+            output.print_json(_document(found))
+        else:
+            _show(found)
+        return
+    each = EachDatabase(settings, lambda one: _read(one, dead), limit_s=patience_s(settings))
+    each.run(None if as_json else _show)
+    if as_json:
+        output.print_json({**each.document(_document), "sum": _sum(each.results.values())})
+    else:
+        _show_sum(each)
+    each.exit_if_failed()
+
+
+class DatabaseStatus(NamedTuple):
+    """What the command has read from one database."""
+
+    schema: str
+    queues: list[QueueDepth]
+    ended: EndedCounts
+    parents: list[ParentRow]
+    lacking: list[Any]
+    latest: list[DeadJob]
+
+
+def _read(settings: Settings, dead: int) -> DatabaseStatus:
+    from supervisor.cli.common import connection
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import status as status_sql
 
-    settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
-        queues = status_sql.depths(conn, settings.schema_)
-        ended = status_sql.ended(conn, settings.schema_)
-        parents = status_sql.parents(conn, settings.schema_)
-        lacking = [one for one in needs_sql.needs(conn, settings.schema_) if one.away]
-        latest = status_sql.recent_dead(conn, settings.schema_, limit=dead)
-    if as_json:
-        found = document(settings.schema_, queues, ended, parents, latest)
-        output.print_json({**found, "needs": [one._asdict() for one in lacking]})
-        return
+        return DatabaseStatus(
+            settings.schema_,
+            status_sql.depths(conn, settings.schema_),
+            status_sql.ended(conn, settings.schema_),
+            status_sql.parents(conn, settings.schema_),
+            [one for one in needs_sql.needs(conn, settings.schema_) if one.away],
+            status_sql.recent_dead(conn, settings.schema_, limit=dead),
+        )
+
+
+def _document(found: DatabaseStatus) -> dict[str, Any]:
+    made = document(found.schema, found.queues, found.ended, found.parents, found.latest)
+    return {**made, "needs": [one._asdict() for one in found.lacking]}
+
+
+def _show(found: DatabaseStatus) -> None:
+    from supervisor.cli import output
+
     out = output.console()
-    _show_queues(out, queues, ended)
-    for one in lacking:
+    _show_queues(out, found.queues, found.ended)
+    for one in found.lacking:
         out.print(output.clean(one.words), style="yellow", markup=False)
-    _show_parents(out, parents)
-    _show_dead(out, latest)
+    _show_parents(out, found.parents)
+    _show_dead(out, found.latest)
+
+
+def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
+    """The jobs of all queues of these databases. `at_least` names the sums that are lower bounds."""
+    queues = [queue for one in databases for queue in one.queues]
+    return {
+        **{name: sum(getattr(queue, name) or 0 for queue in queues) for name in _SUMMED},
+        "oldest_due_s": max((one.oldest_due_s for one in queues if one.oldest_due_s is not None), default=None),
+        "supervisors": sum(parent.alive for one in databases for parent in one.parents),
+        "at_least": [
+            name for name in _SUMMED if any(name in one.at_least or getattr(one, name) is None for one in queues)
+        ],
+    }
+
+
+def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
+    from supervisor.cli import output
+    from supervisor.errors import DatabaseUnavailable
+
+    numbers = (*_SUMMED, "oldest", "services")
+    table = output.table("Databases", ("database", "state", *numbers), right=numbers)
+
+    def add(name: str, state: Text, total: dict[str, Any]) -> None:
+        counts = (output.count(total[key], key in total["at_least"]) for key in _SUMMED)
+        oldest = output.length(total["oldest_due_s"])
+        table.add_row(output.cell(name, "bold"), state, *counts, oldest, str(total["supervisors"]))
+
+    for name in each.names:
+        if name in each.results:
+            add(name, output.cell("up", "green"), _sum([each.results[name]]))
+        else:
+            state = "down" if isinstance(each.failures[name], DatabaseUnavailable) else "refused"
+            table.add_row(output.cell(name, "bold"), output.cell(state, "bold red"), *("-" for _ in numbers))
+    add("sum", output.cell(f"{len(each.results)} of {len(each.names)}"), _sum(each.results.values()))
+    output.console().print(table)
 
 
 def document(

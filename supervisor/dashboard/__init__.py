@@ -2,6 +2,7 @@
 
     browser --HTTP--> access.py     checks the Host header and who sends the request
                       routes.py     chooses the page or the command; csrf.py checks the forms of commands
+                      database_view.py has the connections, for each database
                       pages/        reads the data of the page; shared_answers.py reads it once for all viewers
                       render.py     makes HTML or JSON from that data, with templates/ and static/
 
@@ -52,7 +53,7 @@ def dashboard_app(
 
     Args:
         settings: The settings. None reads SUPERVISOR_* from the environment.
-        database_url: The address of the database. None takes the one in the settings.
+        database_url: The address of the database. None takes the one in the settings, or their list.
         guarded_elsewhere: True if your application checks who may open the dashboard, and the Host header. Otherwise
             the settings must contain a token, or a user and a password.
 
@@ -65,7 +66,7 @@ def dashboard_app(
 
     settings = settings or Settings.load()
     address = settings.database_url.get_secret_value() if settings.database_url else None
-    if (url := database_url or address) is None:
+    if (url := database_url or address) is None and not settings.database_names:
         raise SettingsInvalid(
             ["SUPERVISOR_DATABASE_URL is not set: a mounted dashboard needs the address of the database"]
         )

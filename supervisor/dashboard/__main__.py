@@ -20,6 +20,7 @@ def main() -> int:
     """Serve until a signal arrives or the parent ends. Returns the exit code."""
     settings, url, _ = receive()
     log.configure(settings.log_format, settings.log_level)
+    log.bind_process(**settings.log_fields)
     try:
         require_packages()
         uvloop.run(_serve(settings, url))

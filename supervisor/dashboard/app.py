@@ -1,4 +1,4 @@
-"""The ASGI application: one Dashboard per database.
+"""The ASGI application: one Dashboard for one database, or for a list of them.
 
     SecurityHeaders --> Dashboard: checks the host and the sender --> Starlette: routes --> pages
                                                                         '--> errors, as a page or as JSON
@@ -7,6 +7,7 @@ An application does not pass its startup and shutdown on to an application mount
 connections when a user opens a page, and closes them after a while without requests.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
@@ -21,13 +22,12 @@ from starlette.types import Receive, Scope, Send
 from supervisor.dashboard import csrf, forms
 from supervisor.dashboard.access import AccessGuard
 from supervisor.dashboard.actions import Done
+from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.headers import SecurityHeaders
-from supervisor.dashboard.render import Page, as_html, as_json, wants_json
+from supervisor.dashboard.navigation import DATABASES, NAV, database_path
+from supervisor.dashboard.render import TOP, Page, as_html, as_json, top, wants_json
 from supervisor.dashboard.routes import Endpoint, routes
-from supervisor.dashboard.shared_answers import STATEMENT_TIMEOUT_S, SharedAnswers
-from supervisor.dashboard.trials import Trials
-from supervisor.db.connections.dashboard_pool import DashboardPool
 from supervisor.errors import SupervisorError
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
@@ -39,22 +39,20 @@ log = get_logger("dashboard")
 class Dashboard:
     """The dashboard as an ASGI application. Create it with `supervisor.dashboard.dashboard_app`."""
 
-    def __init__(self, settings: Settings, database_url: str, *, guarded_elsewhere: bool = False) -> None:
+    def __init__(self, settings: Settings, database_url: str | None, *, guarded_elsewhere: bool = False) -> None:
         self.settings = settings
-        self.guard: AccessGuard = AccessGuard(settings, database_url, guarded_elsewhere=guarded_elsewhere)
-        self.answers: SharedAnswers = SharedAnswers(
-            DashboardPool(
-                database_url,
-                settings.schema_,
-                statement_timeout_s=min(STATEMENT_TIMEOUT_S, settings.statement_timeout_s),
-                connect_timeout_s=min(STATEMENT_TIMEOUT_S, settings.connect_timeout_s),
-                read_only=settings.dashboard_read_only,
-            )
-        )
-        self.trials: Trials = Trials(self.answers, settings, database_url)
+        self._views: dict[str | None, DatabaseView] = {}
+        if database_url is not None:
+            self._views[None] = DatabaseView(settings, database_url)
+        else:
+            for one in map(settings.of, settings.database_names):
+                assert one.database_url is not None
+                self._views[one.database_name] = DatabaseView(one, one.database_url.get_secret_value())
+        addresses = database_url or (settings.databases.get_secret_value() if settings.databases else "")
+        self.guard: AccessGuard = AccessGuard(settings, addresses, guarded_elsewhere=guarded_elsewhere)
         self._repeats = LogThrottle()
         self._app = Starlette(
-            routes=routes(self),
+            routes=routes(self, self._views),
             exception_handlers={HTTPException: self._problem, SupervisorError: self._problem},
             lifespan=self._lifespan,
         )
@@ -67,8 +65,7 @@ class Dashboard:
     @asynccontextmanager
     async def _lifespan(self, _: Starlette) -> AsyncIterator[None]:
         yield
-        await self.trials.close()
-        await self.answers.pool.close()
+        await asyncio.gather(*(view.close() for view in self._views.values()))
 
     # ---- access
 
@@ -78,6 +75,7 @@ class Dashboard:
             return
         _strip_doubled_root(scope)
         request = Request(scope, receive)
+        scope[TOP] = _root(request)
         refusal = self._refusal(request)
         await (refusal or self._app)(scope, receive, send)
 
@@ -156,8 +154,19 @@ class Dashboard:
             "said": None if done is None else {"text": done.text(), "good": done.good},
             "query": request.url.query,
             "document": _document(request) if here not in ("", "login") else None,
+            **self._switch(request, here),
         }
         return as_html(request, page, common, self.guard.key)
+
+    def _switch(self, request: Request, here: str) -> dict[str, Any]:
+        """Which database a page is about, and the same page of each other one."""
+        paths = {name: top(request) + database_path(name) for name in self._views if name is not None}
+        if not paths:
+            return {"database": self.settings.database_name, "switch": {}}
+        chosen = next((name for name, path in paths.items() if path == _root(request)), None)
+        same = next((link.path for link in NAV if link.name == here), "/")
+        switch = {name: path + same for name, path in paths.items()}
+        return {"database": chosen, "switch": switch, "nav": NAV if chosen else (DATABASES,)}
 
     async def _problem(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SupervisorError):

@@ -13,7 +13,7 @@ from starlette.exceptions import HTTPException
 
 from supervisor.dashboard.render import Page
 from supervisor.db.queries.operator import StatementRefused
-from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorError
+from supervisor.errors import DatabaseUnavailable, SchemaMissing, SettingsInvalid, SupervisorError
 from supervisor.runtime.secrets import mask
 
 
@@ -48,6 +48,8 @@ def problem(error: Exception) -> Page:
         return _page(503, "The database refused the request", mask(error.reason))
     if isinstance(error, SchemaMissing):
         return _page(503, "The schema does not fit", str(error))
+    if isinstance(error, SettingsInvalid):
+        return _page(503, "The settings do not fit", mask(str(error)))
     if isinstance(error, SupervisorError):
         return _page(400, "Refused", mask(str(error)))
     return _page(500, "An error in the dashboard", "The dashboard's log has the details. Your jobs are not affected.")

@@ -71,7 +71,7 @@ class _Server(uvicorn.Server):
 
 async def serve(
     settings: Settings,
-    database_url: str,
+    database_url: str | None,
     *,
     on_serving: Callable[[str], None] | None = None,
     until: asyncio.Event | None = None,
@@ -79,6 +79,7 @@ async def serve(
     """Serve until SIGTERM or SIGINT arrives, or *until* is set.
 
     Args:
+        database_url: None serves all databases of the settings' list.
         on_serving: Called with the dashboard's address as soon as it is bound.
 
     Raises:

@@ -22,3 +22,11 @@ NAV: Final = (
     NavigationLink("outbox", "Outbox", "/outbox", "e"),
     NavigationLink("health", "Health", "/health", "h"),
 )
+
+DATABASES: Final = NavigationLink("databases", "Databases", "/", "d")
+"""The first page of a dashboard for several databases."""
+
+
+def database_path(name: str) -> str:
+    """The path below which a dashboard for several databases has the pages of one."""
+    return f"/db/{name}"

@@ -30,6 +30,8 @@ from supervisor.db.schema import job_columns
 from supervisor.runtime import formatting
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+TOP: Final = "supervisor.top"
+"""The key of the ASGI scope that `top` reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,11 @@ class Page:
     hints: Mapping[str, Any] = field(default_factory=dict)
     refresh_s: float | None = None
     status: int = 200
+
+
+def top(request: Request) -> str:
+    """The root path of the whole dashboard. Among several databases, the pages of each have a root below it."""
+    return str(request.scope[TOP])
 
 
 def wants_json(request: Request) -> bool:
@@ -85,6 +92,7 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
         .render(
             {
                 "href": href,
+                "top": top(request),
                 "nav": NAV,
                 "template": page.template,
                 "title": page.title,
@@ -110,7 +118,7 @@ def set_cookie(request: Request, response: Response, name: str, value: str, max_
         name,
         value,
         max_age=max_age,
-        path=request.scope.get("root_path", "").rstrip("/") or "/",
+        path=top(request) or "/",
         secure=request.url.scheme == "https",
         httponly=True,
         samesite="strict",

@@ -13,6 +13,9 @@ POST  /outbox/order                                order=replay|drop, id=...
 GET, POST  /login, POST /logout                    if a token is set
 GET   /static/...
 
+With several databases, the pages and commands of each are below /db/NAME. Then / shows them all, and /jobs/ID leads to
+the database whose range has that id.
+
 The fields and addresses call a command `order`, because programs use them.
 """
 
@@ -27,12 +30,15 @@ from starlette.staticfiles import StaticFiles
 
 from supervisor.dashboard import actions, csrf, parameters
 from supervisor.dashboard.access import COOKIE, SESSION_S
+from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.navigation import database_path
 from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
     charts,
     database_health,
+    databases,
     failures,
     job,
     jobs,
@@ -42,6 +48,7 @@ from supervisor.dashboard.pages import (
     schedules,
 )
 from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
+from supervisor.runtime.id_ranges import ids_of
 
 if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
@@ -52,9 +59,30 @@ _FILTERS = (*jobs.FILTERS, "before", "after")
 _MOST_BACK = 4_000
 
 
-def routes(dashboard: "Dashboard") -> list[BaseRoute]:
-    """The routes of one dashboard."""
-    answers, settings = dashboard.answers, dashboard.settings
+def routes(dashboard: "Dashboard", views: Mapping[str | None, DatabaseView]) -> list[BaseRoute]:
+    """The routes of one dashboard. *views* has its databases by name, or its only one as None."""
+    static = Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static")
+    found: list[BaseRoute] = [
+        static,
+        Route("/login", dashboard.with_error_page(_login(dashboard)), methods=["GET", "POST"]),
+        Route("/logout", dashboard.with_error_page(_logout(dashboard)), methods=["POST"]),
+    ]
+    named = {name: view for name, view in views.items() if name is not None}
+    if not named:
+        return [*found, *_of_database(dashboard, views[None])]
+    lines = {name: databases.DatabaseLine(view.answers) for name, view in named.items()}
+    first = dashboard.with_error_page(_shown(dashboard, "databases", lambda _: databases.page(lines)))
+    find = dashboard.with_error_page(_find_job(tuple(named)))
+    return [
+        *found,
+        *(Route(path, first, methods=["GET"]) for path in ("/", "/overview.json")),
+        *(Route(path, find, methods=["GET"]) for path in ("/jobs/open", "/jobs/{id:int}", "/jobs/{id:int}.json")),
+        *(Mount(database_path(name), routes=[static, *_of_database(dashboard, view)]) for name, view in named.items()),
+    ]
+
+
+def _of_database(dashboard: "Dashboard", view: DatabaseView) -> list[BaseRoute]:
+    answers, settings = view.answers, view.settings
     pages: list[tuple[str, str, str, PageEndpoint]] = [
         ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
         ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
@@ -66,7 +94,7 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
             "failures",
             "/failures",
             "/failures.json",
-            lambda request: failures.page(answers, dashboard.trials, request.query_params),
+            lambda request: failures.page(answers, view.trials, request.query_params),
         ),
         ("queues", "/queues", "/queues.json", lambda request: queues.queues(answers, request.query_params)),
         ("schedules", "/schedules", "/schedules.json", lambda _: schedules.page(answers)),
@@ -74,18 +102,15 @@ def routes(dashboard: "Dashboard") -> list[BaseRoute]:
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
     found: list[BaseRoute] = [
-        Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static"),
-        Route("/login", dashboard.with_error_page(_login(dashboard)), methods=["GET", "POST"]),
-        Route("/logout", dashboard.with_error_page(_logout(dashboard)), methods=["POST"]),
         Route("/jobs/open", dashboard.with_error_page(_open_job), methods=["GET"]),
-        Route("/jobs/all", dashboard.with_error_page(_all_jobs_command(dashboard)), methods=["POST"]),
-        Route("/queues/all", dashboard.with_error_page(_all_queues_command(dashboard)), methods=["POST"]),
-        Route("/jobs/order", dashboard.with_error_page(_job_command(dashboard)), methods=["POST"]),
-        Route("/failures/order", dashboard.with_error_page(_failure_command(dashboard)), methods=["POST"]),
-        Route("/queues/order", dashboard.with_error_page(_queue_command(dashboard)), methods=["POST"]),
-        Route("/needs/order", dashboard.with_error_page(_need_command(dashboard)), methods=["POST"]),
-        Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard)), methods=["POST"]),
-        Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard)), methods=["POST"]),
+        Route("/jobs/all", dashboard.with_error_page(_all_jobs_command(dashboard, view)), methods=["POST"]),
+        Route("/queues/all", dashboard.with_error_page(_all_queues_command(dashboard, view)), methods=["POST"]),
+        Route("/jobs/order", dashboard.with_error_page(_job_command(dashboard, view)), methods=["POST"]),
+        Route("/failures/order", dashboard.with_error_page(_failure_command(dashboard, view)), methods=["POST"]),
+        Route("/queues/order", dashboard.with_error_page(_queue_command(dashboard, view)), methods=["POST"]),
+        Route("/needs/order", dashboard.with_error_page(_need_command(dashboard, view)), methods=["POST"]),
+        Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard, view)), methods=["POST"]),
+        Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard, view)), methods=["POST"]),
     ]
     for name, path, document, answer in pages:
         endpoint = dashboard.with_error_page(_shown(dashboard, name, answer))
@@ -100,12 +125,12 @@ def _shown(dashboard: "Dashboard", name: str, answer: PageEndpoint) -> Endpoint:
     return endpoint
 
 
-def _job_command(dashboard: "Dashboard") -> Endpoint:
+def _job_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         given = await dashboard.command_form(request)
         fields = dict(given)
         ids = actions.chosen_ids([value for name, value in given if name == "id"])
-        done = await actions.carry_out(dashboard.answers, fields.get("order", ""), ids, fields)
+        done = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
         back = fields.get("back")
@@ -121,15 +146,30 @@ async def _open_job(request: Request) -> Response:
     return _see(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
 
 
+def _find_job(names: Sequence[str]) -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
+        if job_id is None:
+            return _see(request, "/", {})
+        if (name := next((name for name in names if job_id in ids_of(name)), None)) is None:
+            raise RequestRefused(
+                404, f"No database here has the id {job_id} in its range. For an earlier id, choose its database first."
+            )
+        ending = ".json" if request.url.path.endswith(".json") else ""
+        return _see(request, f"{database_path(name)}/jobs/{job_id}{ending}", {})
+
+    return endpoint
+
+
 async def _all_fields(dashboard: "Dashboard", request: Request) -> dict[str, str]:
     """The parameters of a command's address and the fields of its form. A filter counts in either place."""
     given = [*request.query_params.items(), *await dashboard.command_form(request)]
     return {name: value for name, value in given if name != csrf.FIELD}
 
 
-def _all_jobs_command(dashboard: "Dashboard") -> Endpoint:
+def _all_jobs_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        page = await all_jobs.go_on(dashboard.answers, await _all_fields(dashboard, request))
+        page = await all_jobs.go_on(view.answers, await _all_fields(dashboard, request))
         if page.data["next"] or wants_json(request):
             return dashboard.answer(request, page, here="jobs")
         return _see(request, "/jobs", {**page.data["filter"], **page.hints["so_far"].query()})
@@ -137,9 +177,9 @@ def _all_jobs_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _all_queues_command(dashboard: "Dashboard") -> Endpoint:
+def _all_queues_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        done = await all_queues.carry_out(dashboard.answers, await _all_fields(dashboard, request), "the dashboard")
+        done = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), "the dashboard")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _back(request, "/queues", request.url.query, done)
@@ -147,10 +187,10 @@ def _all_queues_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _failure_command(dashboard: "Dashboard") -> Endpoint:
+def _failure_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_failure(dashboard.answers, dashboard.trials, fields)
+        done = await actions.carry_out_on_failure(view.answers, view.trials, fields)
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
         return _back(request, "/failures", request.url.query, done)
@@ -158,10 +198,10 @@ def _failure_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _queue_command(dashboard: "Dashboard") -> Endpoint:
+def _queue_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_queue(dashboard.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_queue(view.answers, fields, "the dashboard")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _back(request, "/queues", request.url.query, done)
@@ -169,10 +209,10 @@ def _queue_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _need_command(dashboard: "Dashboard") -> Endpoint:
+def _need_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_need(dashboard.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_need(view.answers, fields, "the dashboard")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _see(request, "/queues", done.query())
@@ -180,10 +220,10 @@ def _need_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _schedule_command(dashboard: "Dashboard") -> Endpoint:
+def _schedule_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_schedule(dashboard.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_schedule(view.answers, fields, "the dashboard")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _see(request, "/schedules", done.query())
@@ -191,11 +231,11 @@ def _schedule_command(dashboard: "Dashboard") -> Endpoint:
     return endpoint
 
 
-def _event_command(dashboard: "Dashboard") -> Endpoint:
+def _event_command(dashboard: "Dashboard", view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         given = await dashboard.command_form(request)
         ids = actions.chosen_ids([value for name, value in given if name == "id"], "event")
-        done = await actions.carry_out_on_events(dashboard.answers, dict(given).get("order", ""), ids)
+        done = await actions.carry_out_on_events(view.answers, dict(given).get("order", ""), ids)
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
         return _see(request, "/outbox", done.query())

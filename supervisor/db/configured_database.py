@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from supervisor.errors import SettingsInvalid
+
 if TYPE_CHECKING:
     from supervisor.settings import Settings
 
@@ -22,12 +24,16 @@ def database(settings: Settings, *, migrated: bool = True) -> Iterator[str]:
         migrated: Migrate the embedded database first: no deployment does that for it.
 
     Raises:
-        SettingsInvalid: The settings list several databases, and choose none.
+        SettingsInvalid: The settings list several databases, and choose none; or a name has no address.
     """
     settings.require_one_database()
     if settings.database_url is not None:
         yield settings.database_url.get_secret_value()
         return
+    if settings.database_name is not None:
+        raise SettingsInvalid(
+            [f"database {settings.database_name} has no address: set SUPERVISOR_DATABASES or SUPERVISOR_DATABASE_URL"]
+        )
     from supervisor.db.embedded.project_databases import root_of
     from supervisor.db.embedded.server import EmbeddedPostgres
     from supervisor.db.schema.migrate import migrate

@@ -17,31 +17,64 @@ Elsewhere: the schema's own migrations (db/schema/migrate.py).
 from __future__ import annotations
 
 import sys
+import warnings
 from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import AppConfig
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations.exceptions import IrreversibleError
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
 
 from supervisor.adapters.django import address
-from supervisor.db.queries.operator import refusals
-from supervisor.db.schema import citus, migrate
+from supervisor.db.queries.operator import connect, refusals
+from supervisor.db.schema import citus, migrate, naming
 from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
-from supervisor.django.database import LABEL, belongs
-from supervisor.errors import SchemaTooNew
+from supervisor.django.database import LABEL, belongs, is_one_of_several
+from supervisor.errors import DatabaseUnavailable, SchemaTooNew, SettingsInvalid
+from supervisor.runtime.id_ranges import check_database_name, check_ranges
 
 FIRST: Final = "0001_initial"
+_PATIENCE_S: Final = 10.0
 
 
 def install(alias: str) -> migrate.MigrationReport:
-    """Create the schema in the database *alias*, or upgrade it. Raises SchemaTooNew."""
+    """Create the schema in the database *alias*, or upgrade it. Raises SchemaTooNew, SettingsInvalid."""
     schema = queue_schema(None)
     with refusals(schema):
-        return migrate.migrate(address(connections[alias]), schema)
+        return migrate.migrate(address(connections[alias]), schema, database_name=_name(alias, schema))
+
+
+def _name(alias: str, schema: str) -> str | None:
+    """The name that gives the queue in *alias* its own job ids. None if it needs none, or can have none."""
+    if not is_one_of_several(alias):
+        return None
+    found = _identity(alias, schema)
+    if found.name is not None:
+        return alias
+    # Many projects migrate their only database by a second alias, which bypasses a pooler.
+    with suppress(DatabaseUnavailable):  # this one answers, so one that does not is another database
+        if belongs(DEFAULT_DB_ALIAS) and _identity(DEFAULT_DB_ALIAS, schema).place == found.place:
+            return None
+    try:
+        check_database_name(alias)
+    except ValueError as error:
+        warnings.warn(f"{alias!r} may get the job ids of other databases: {error}", RuntimeWarning, stacklevel=2)
+        return None
+    for other in filter(belongs, connections):
+        try:
+            check_ranges([other, alias])
+        except ValueError as error:
+            raise SettingsInvalid([str(error)]) from None
+    return alias
+
+
+def _identity(alias: str, schema: str) -> naming.DatabaseIdentity:
+    patience = {"statement_timeout_s": _PATIENCE_S, "connect_timeout_s": _PATIENCE_S}
+    with connect(address(connections[alias]), schema, name=None, **patience) as conn:
+        return naming.identity(conn, schema)
 
 
 def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: Any) -> None:

@@ -36,7 +36,7 @@ def export() -> None:
 
 def names_database() -> bool:
     """Whether the service has an address of its own, and does not take that of the project."""
-    return bool({f"{PREFIX}DATABASE_URL", f"{PREFIX}DATABASE_URL_FILE"} & os.environ.keys())
+    return any(f"{PREFIX}{name}{end}" in os.environ for name in ("DATABASE_URL", "DATABASES") for end in ("", "_FILE"))
 
 
 def _text(value: Any) -> str:

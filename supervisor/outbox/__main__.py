@@ -23,6 +23,7 @@ def main() -> int:
     role = sys.argv[1]
     settings, url, metrics_dir = receive()
     log.configure(settings.log_format, settings.log_level)
+    log.bind_process(**settings.log_fields)
     if metrics_dir is not None:
         metrics.setup(metrics_dir, role)
     try:

@@ -22,6 +22,7 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
+from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import BrokerRefused, DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.outbox.consumer import Consumer
@@ -109,7 +110,12 @@ def stopping(until: asyncio.Event | None) -> Iterator[asyncio.Event]:
 
 
 async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Event) -> None:
-    """Wait until the database answers, and check that the schema fits. Raises SchemaMissing, CitusUnsupported."""
+    """Wait until the database answers, and check that the schema fits.
+
+    Raises:
+        SchemaMissing, CitusUnsupported: As their names say.
+        SettingsInvalid: The database has another name.
+    """
     link = Link(
         database_url,
         name="pg-supervisor relay start",
@@ -123,6 +129,9 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
                 found = await link.call(lambda conn: parent_sql.version(conn, settings.schema_))
                 citus = await link.call(lambda conn: citus_sql.facts(conn, settings.schema_))
                 citus_sql.refuse_managed(citus, settings.schema_)
+                if settings.database_name is not None:
+                    identity = await link.call(lambda conn: naming.identity_async(conn, settings.schema_))
+                    identity.require(settings.database_name, settings.schema_)
                 try:
                     check_version(found, settings.schema_)
                 except SchemaTooNew as error:

@@ -10,10 +10,12 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
+from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.runtime import id_ranges
 from supervisor.runtime.log import get_logger
 
 _MISSING: Final = ("42P01", "42703", "3F000")
@@ -22,19 +24,21 @@ log = get_logger("parent")
 
 
 async def schema_ready(
-    link: Caller, schema: str, *, periodic: Periodic, health: HealthState, until: asyncio.Event
+    link: Caller, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
 ) -> None:
     """Wait until the database answers, however long that takes, or until *until* is set.
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
         CitusUnsupported: Citus manages tables of the queue.
+        SettingsInvalid: the database has another name than *name*.
     """
     pause = 0.1
     while not until.is_set():
         try:
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
+            identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
             periodic.database_away(error.reason)
         except DatabaseError as error:
@@ -50,6 +54,14 @@ async def schema_ready(
                 # Migrations only add things, so an older release can work with a newer schema.
                 health.set_degraded(Degraded.SCHEMA_NEWER, True)
                 log.warning("schema.newer", reason=str(error), did="started anyway: this release can work with it")
+            if identity is not None:
+                identity.require(name, schema)
+                if identity.name is None and name != id_ranges.DEFAULT:
+                    log.warning(
+                        "database.unnamed",
+                        reason="other databases may have the same job ids, so a look-up may find another one's job",
+                        remedy=f"run `supervisor migrate --database {name}`",
+                    )
             if citus is not None and citus.one_phase:
                 log.error(
                     "citus.one_phase",

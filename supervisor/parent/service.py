@@ -15,7 +15,14 @@ import sys
 import time
 from typing import Final
 
-from supervisor.errors import CitusUnsupported, HandlersFailed, SchemaMissing, ServiceNotReady, SupervisorError
+from supervisor.errors import (
+    CitusUnsupported,
+    HandlersFailed,
+    SchemaMissing,
+    ServiceNotReady,
+    SettingsInvalid,
+    SupervisorError,
+)
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.health import Degraded, ServiceState
@@ -103,13 +110,14 @@ class Parent:
             await schema_ready(
                 self._common.links,
                 self._common.schema,
+                self._settings.database_name,
                 periodic=self._common.periodic,
                 health=self._common.health,
                 until=self._requests.exit,
             )
             if not self._requests.exit.is_set():
                 await self._serve(started)
-        except (SchemaMissing, CitusUnsupported) as error:
+        except (SchemaMissing, CitusUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))
             self.refusal = error
             return exit_codes.CONFIG

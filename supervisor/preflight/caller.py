@@ -46,7 +46,9 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     refuse_on_windows("a check of a release")
     until, schema = time.monotonic() + limit_s, settings.schema_
     patience = {"statement_timeout_s": settings.statement_timeout_s}
-    with operator_sql.connect(url, schema, connect_timeout_s=settings.connect_timeout_s, **patience) as conn:
+    with operator_sql.connect(
+        url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **patience
+    ) as conn:
         jobs, last_id = preflight_sql.extent(conn, schema, wanted)
     count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()

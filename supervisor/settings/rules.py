@@ -61,6 +61,8 @@ class Settings(Fields):
         """
         given = {"schema_" if key == "schema" else key: value for key, value in flags.items() if value is not None}
         given = {key: meant(key, value) if isinstance(value, str) else value for key, value in given.items()}
+        if "database_url" in given:
+            given = dict.fromkeys(LISTS) | given  # it overrides a list in the environment too
         files: dict[str, str] = {}
         problems = list(read_secret_files(given, files))
         try:
@@ -197,6 +199,11 @@ class Settings(Fields):
     def database_names(self) -> tuple[str, ...]:
         """The names of SUPERVISOR_DATABASES. Empty if these are the settings of one database."""
         return tuple(_addresses(self.databases))
+
+    @property
+    def log_fields(self) -> dict[str, str]:
+        """The fields that these settings add to every line of the log."""
+        return {} if self.database_name is None else {"database": self.database_name}
 
     def of(self, name: str) -> Self:
         """These settings for the database *name* of the list: with its name and its addresses, and without the list."""

@@ -49,7 +49,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
             signal.signal(number, lambda *_: None)
         log.configure(settings.log_format, settings.log_level)
-        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number)
+        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         log.adopt_uncaught_errors()
         metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())

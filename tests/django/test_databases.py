@@ -11,6 +11,8 @@ from django.test import override_settings
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor.django import database, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
+from supervisor.django.schema import install
+from supervisor.runtime.id_ranges import ids_of
 from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.project.tasks import add
@@ -29,6 +31,18 @@ def queues(site, db, server, monkeypatch):
         connections[alias].close()
         del connections[alias], connections.settings[alias]
         found[alias].drop()
+
+
+def test_migrate_gives_each_database_but_the_default_one_its_own_ids(queues):
+    assert [install(alias).named for alias in queues] == [None, "two", "three"]
+    for alias, db in queues.items():
+        assert db.value("select id from supervisor.enqueue('mail')") in ids_of(alias)
+
+
+def test_a_second_alias_of_the_default_database_does_not_name_it(queues, site):
+    connections["two"].settings_dict["NAME"] = site.settings_dict["NAME"]
+    assert install("two").named is None
+    assert queues["default"].value("select id from supervisor.enqueue('mail')") == 1
 
 
 def with_jobs(queues):

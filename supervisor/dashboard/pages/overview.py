@@ -20,8 +20,12 @@ _LATE_S: Final = 60.0
 async def page(answers: SharedAnswers) -> Page:
     """The first page of the dashboard."""
     await answers.report_viewer()
-    data = await answers.shared("overview", 0.9, lambda: _gather(answers))
-    return Page("overview.html", "Overview", data, refresh_s=2.0)
+    return Page("overview.html", "Overview", await figures(answers), refresh_s=2.0)
+
+
+async def figures(answers: SharedAnswers) -> dict[str, Any]:
+    """The data of the page."""
+    return await answers.shared("overview", 0.9, lambda: _gather(answers))
 
 
 async def _gather(answers: SharedAnswers) -> dict[str, Any]:

@@ -31,6 +31,7 @@ from supervisor.db.connections.link import connect, connect_sync, service_connin
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.queries.operator import refusals
 from supervisor.db.queries.status import PLANS
+from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable
 
 Conn: TypeAlias = Connection
@@ -55,6 +56,7 @@ class DashboardPool:
         size: The most connections that may be open.
         statement_timeout_s: How long the server may work on one statement of a page.
         read_only: Refuse commands that change something.
+        name: Refuse a database that has another name than this.
     """
 
     def __init__(
@@ -66,9 +68,11 @@ class DashboardPool:
         statement_timeout_s: float,
         connect_timeout_s: float,
         read_only: bool = False,
+        name: str | None = None,
     ) -> None:
         self.schema = schema
         self._conninfo = service_conninfo(conninfo, "pg-supervisor dashboard", connect_timeout_s)
+        self._name = name
         self._size = size
         self._statement_timeout_s = statement_timeout_s
         self._connect_timeout_s = connect_timeout_s
@@ -144,6 +148,8 @@ class DashboardPool:
                 with conn.transaction():
                     limit = f"{int(self._statement_timeout_s * 1000)}ms"
                     conn.execute(_BEGIN, (limit, limit, "on" if read_only else "off"))
+                    if self._name is not None:
+                        naming.identity(conn, self.schema).require(self._name, self.schema)
                     return question(conn)
             finally:
                 self._busy.discard(conn)

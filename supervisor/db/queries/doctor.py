@@ -29,6 +29,7 @@ from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
+from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.schema.roles import TABLES
 from supervisor.db.statements import channel, statement
@@ -187,6 +188,10 @@ class Asker:
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn):
             return Installed(None)
         return Installed(*rows[0]) if rows else Installed(None)
+
+    async def identity(self) -> naming.DatabaseIdentity:
+        """Which database this is."""
+        return await naming.identity_async(self._conn, self._schema)
 
     async def lacks(
         self, rights: Sequence[tuple[str, str]], functions: Sequence[str], role: str | None = None

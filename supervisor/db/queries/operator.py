@@ -21,6 +21,7 @@ from psycopg.rows import dict_row, tuple_row
 from psycopg.types.json import set_json_loads
 
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
+from supervisor.db.schema import naming
 from supervisor.db.statements import statement
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorError
 
@@ -52,17 +53,20 @@ class StatementRefused(SupervisorError):
 
 @contextmanager
 def connect(
-    conninfo: str, schema: str, *, statement_timeout_s: float, connect_timeout_s: float
+    conninfo: str, schema: str, *, statement_timeout_s: float, connect_timeout_s: float, name: str | None = None
 ) -> Iterator[Connection]:
     """Open an autocommit connection for one command. Errors of its statements are turned into SupervisorErrors.
 
     Raises:
         DatabaseUnavailable: The connection could not be opened, or it broke.
         SchemaMissing: The database is not migrated.
+        SettingsInvalid: The database has another name than *name*.
         StatementRefused: The server refused a statement.
     """
     made = service_conninfo(conninfo, "pg-supervisor command", connect_timeout_s)
     with refusals(schema), connect_sync(made, statement_timeout_s=statement_timeout_s) as conn:
+        if name is not None:
+            naming.identity(conn, schema).require(name, schema)
         yield conn
 
 

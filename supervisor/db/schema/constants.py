@@ -21,6 +21,7 @@ from supervisor.model.steps import (
 )
 from supervisor.model.streams import KEPT_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
+from supervisor.runtime import id_ranges
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -76,6 +77,7 @@ PLACEHOLDERS: Final = {
     "encrypted_values": " union all ".join(
         f"select '{name}', {one.column}::text from {{schema}}.{one.table}" for name, one in ENCRYPTED.items()
     ),
+    "id_range": str(id_ranges.SIZE),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
     # Whether the queued job x is called waiting: it is parked, or it is due later because of one of its steps.
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"

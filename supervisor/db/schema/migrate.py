@@ -27,8 +27,8 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import citus, late_indexes, own_tables, roles
-from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew
+from supervisor.db.schema import citus, late_indexes, naming, own_tables, roles
+from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older
 
 _LOCK: Final = "select pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
@@ -69,6 +69,7 @@ class MigrationReport:
         functions_installed: Whether the functions were installed.
         functions_of: The newer release whose functions were left as they are. None if there is none.
         roles: The roles that were granted their rights.
+        named: The name that the database has got now. None if it has got none, or had it before.
     """
 
     schema: str
@@ -78,6 +79,7 @@ class MigrationReport:
     functions_installed: bool
     functions_of: str | None = None
     roles: tuple[str, ...] = ()
+    named: str | None = None
 
 
 class Installed(NamedTuple):
@@ -107,7 +109,12 @@ def functions_digest(schema: str) -> str:
 
 
 def migrate(
-    conninfo: str, schema: str = "supervisor", *, lock_timeout_s: float = 60.0, role_prefix: str | None = None
+    conninfo: str,
+    schema: str = "supervisor",
+    *,
+    lock_timeout_s: float = 60.0,
+    role_prefix: str | None = None,
+    database_name: str | None = None,
 ) -> MigrationReport:
     """Create *schema*, or upgrade it to this version. This is one transaction, on the server that accepts writes.
 
@@ -117,9 +124,12 @@ def migrate(
             two tries.
         role_prefix: Also create the roles with this prefix, and grant them the rights in roles.py. None: if something
             was installed, roles that were created earlier get their rights again.
+        database_name: Give the database this name, and the range of job ids that belongs to it (naming.py). None
+            leaves both as they are.
 
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
+        SettingsInvalid: The database has another name, or ids above those of this one. Nothing was changed.
         RolesRefused: The roles cannot be created. Nothing was changed.
         CitusUnsupported: The queue cannot work in this set-up of Citus. Nothing was changed.
         DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed,
@@ -134,7 +144,7 @@ def migrate(
             tries += 1
             try:
                 with conn.transaction():
-                    report = _migrate(conn, schema, min(LOCK_WAIT_S, lock_timeout_s), role_prefix)
+                    report = _migrate(conn, schema, min(LOCK_WAIT_S, lock_timeout_s), role_prefix, database_name)
                     unfinished = late_indexes.missing(conn, schema)
                 break
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
@@ -145,6 +155,8 @@ def migrate(
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration undone: {first_line(error)}", 0.0) from error
             except psycopg.Error as error:
+                if error.sqlstate == naming.REFUSED:
+                    raise SettingsInvalid([first_line(error)]) from error
                 if error.sqlstate == citus.REFUSED:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
@@ -188,7 +200,9 @@ def _blocked(conn: psycopg.Connection, schema: str, tries: int, patience_s: floa
     )
 
 
-def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_prefix: str | None) -> MigrationReport:
+def _migrate(
+    conn: psycopg.Connection, schema: str, lock_wait_s: float, role_prefix: str | None, database_name: str | None
+) -> MigrationReport:
     cur = conn.cursor(row_factory=tuple_row)
     # The time limits of the role are meant for other work. Behind a pooler the session still has them. Without limits,
     # this waits for another migration as long as that takes.
@@ -234,7 +248,11 @@ def _migrate(conn: psycopg.Connection, schema: str, lock_wait_s: float, role_pre
     granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
     cur.execute(citus.two_phase(schema, roles.TABLES).encode())
-    return MigrationReport(schema, before, known, tuple(applied), install, kept, granted)
+    named = None
+    if database_name is not None and naming.identity(conn, schema).name != database_name:
+        cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())
+        named = database_name
+    return MigrationReport(schema, before, known, tuple(applied), install, kept, granted, named)
 
 
 def functions_match(found: Installed, schema: str) -> bool:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import citus, late_indexes, migrate, roles
+from supervisor.db.schema import citus, late_indexes, migrate, naming, roles
 from supervisor.runtime.version import VERSION, older_in_sql
 
 _BEGIN: Final = """\
@@ -96,7 +96,7 @@ $sql$, '{{role}}', prefix || '_{purpose}');
         end if;
 """
 _LAST: Final = """\
-    end functions;
+    end functions;{naming}
     {two_phase}
     perform set_config(key, value, true) from jsonb_each_text(citus_settings);
 end
@@ -104,11 +104,12 @@ $migrate$;
 """
 
 
-def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
+def script(schema: str, since: int = 0, role_prefix: str | None = None, database_name: str | None = None) -> str:
     """The SQL that upgrades *schema* from version *since* to that of this release. 0 stands for no schema.
 
     Args:
         role_prefix: Also create the roles with this prefix. None: only roles that exist get their rights again.
+        database_name: Also give the database this name, and its range of job ids.
     """
     known = migrate.known_version()
     named = {"since": since, "known": known, "release": VERSION}
@@ -133,7 +134,8 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None) -> str:
         for name in roles.names(role_prefix).values():
             made += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
         made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
-    return made + _rights(schema) + _LAST.format(two_phase=citus.two_phase(schema, roles.TABLES))
+    name = "" if database_name is None else naming.naming(schema, database_name)
+    return made + _rights(schema) + _LAST.format(naming=name, two_phase=citus.two_phase(schema, roles.TABLES))
 
 
 def _rights(schema: str) -> str:

@@ -9,7 +9,8 @@ from supervisor.db.schema.roles import FUNCTIONS, TABLES, names
 from supervisor.doctor.context import Context
 from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.errors import SchemaMissing, SchemaTooNew
+from supervisor.errors import SchemaMissing, SchemaTooNew, SettingsInvalid
+from supervisor.runtime import id_ranges
 from supervisor.runtime.formatting import count, size
 from supervisor.runtime.version import older
 
@@ -202,9 +203,24 @@ async def history(context: Context) -> Iterable[Verdict]:
     return found or [ok("the history has partitions for the next days")]
 
 
+async def _name(context: Context) -> list[Verdict]:
+    if (name := context.settings.database_name) is None:
+        return []
+    identity = await context.db.identity()
+    try:
+        identity.require(name, context.schema)
+    except SettingsInvalid as error:
+        what, _, remedy = error.problems[0].partition(": ")
+        return [problem(what, remedy)]
+    if identity.name is not None or name == id_ranges.DEFAULT:
+        return []
+    what = f"the job ids are not those of the name {name}, so another database may have the same ones"
+    return [warning(what, f"`supervisor migrate --database {name}`")]
+
+
 async def ids(context: Context) -> Iterable[Verdict]:
-    """Checks how many ids are left."""
-    where, found = identifier(context.schema), []
+    """Checks that the ids are those of the database's name, and how many are left."""
+    where, found = identifier(context.schema), await _name(context)
     for name, share, kind, cycles in await context.db.ids():
         named = f"{where}.{identifier(name)}"
         if share is not None and share > context.limits.ids:

@@ -134,13 +134,17 @@ $fn$;
 
 -- parents_problem: describe what is wrong with the parents of a new job; null if nothing is. Internal.
 --
--- An id that was never given out is refused. A parent that has ended is fine.
+-- An id that was never given out is refused. A parent that has ended is fine. A named database has given out none
+-- between its earlier ids and its range (naming.py): those are the ids of other databases.
 create or replace function {schema}.parents_problem(p_after bigint[]) returns text
 language sql as $fn$
     select 'after: no job has the id ' || a.id
       from (select distinct unnest(p_after) as id) a
-     cross join (select case when s.is_called then s.last_value else 0 end as last from {schema}.job_id_seq s) s
-     where a.id < 1 or a.id > s.last and not exists (select from {schema}.job j where j.id = a.id)
+     cross join (select case when s.is_called then s.last_value else 0 end as last, s.tableoid as id from {schema}.job_id_seq s) s
+     where a.id < 1 or (a.id > s.last or case when a.id / {id_range} = s.last / {id_range} then false
+                else a.id < (select q.seqmin from pg_catalog.pg_sequence q where q.seqrelid = s.id)
+                 and a.id > (select substring(pg_catalog.obj_description(s.id, 'pg_class') from 'earlier ids up to ([0-9]+)$')::bigint) end)
+           and not exists (select from {schema}.job j where j.id = a.id)
      order by a.id limit 1
 $fn$;
 

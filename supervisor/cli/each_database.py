@@ -1,0 +1,148 @@
+"""Runs a command on each database of SUPERVISOR_DATABASES, all at the same time.
+
+    a thread for each: is it the database that its name says? --> the command's work --> printed when it arrives
+
+Always true: a database that fails or does not answer keeps no other from being worked on and printed. It is named in
+the result, and the exit code is not 0. No database is worked on under two names.
+
+Elsewhere: the list (settings/databases.py); the name in a database (db/schema/naming.py).
+"""
+
+from __future__ import annotations
+
+import math
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, Generic, TypeVar
+
+import typer
+
+from supervisor.cli import output
+from supervisor.cli.common import connection
+from supervisor.cli.error_report import exit_code, one_line, say
+from supervisor.db.schema import naming
+from supervisor.errors import DatabaseUnavailable, SettingsInvalid, SupervisorError
+from supervisor.runtime.secrets import mask
+from supervisor.settings import Settings
+
+T = TypeVar("T")
+
+_ROLL_CALL_S: Final = 2.0
+"""How long a database without a name waits to learn whether another address of the list leads to it too."""
+
+
+def patience_s(settings: Settings) -> float:
+    """How long a database may take to accept a connection and answer a statement."""
+    return settings.connect_timeout_s + settings.statement_timeout_s
+
+
+class EachDatabase(Generic[T]):
+    """One command on all databases.
+
+    Args:
+        work: Does the command, with the settings of one database.
+        limit_s: How long to wait for the work. A database must first answer within `patience_s` in any case.
+
+    Attributes:
+        results, failures: What has arrived, by name.
+    """
+
+    def __init__(self, settings: Settings, work: Callable[[Settings], T], *, limit_s: float = math.inf) -> None:
+        self.names = settings.database_names
+        self.results: dict[str, T] = {}
+        self.failures: dict[str, SupervisorError] = {}
+        self._settings = settings
+        self._work = work
+        self._limit_s = limit_s
+        self._arrived: queue.SimpleQueue[tuple[str, T | Exception]] = queue.SimpleQueue()
+        self._called = threading.Condition()
+        self._answered: dict[str, naming.DatabaseIdentity | None] = {}
+
+    def run(self, show: Callable[[T], None] | None) -> None:
+        """Do the work. With *show*, print each result under the name of its database as soon as it is there."""
+        for name, outcome in self._outcomes():
+            if isinstance(outcome, SupervisorError):
+                self.failures[name] = outcome
+                say(f"database {name}: {why(outcome)}")
+            elif isinstance(outcome, Exception):
+                raise outcome
+            else:
+                self.results[name] = outcome
+                if show is not None:
+                    output.console().print(f"== database {name}", style="bold")
+                    show(outcome)
+
+    def document(self, of_result: Callable[[T], Mapping[str, Any]]) -> dict[str, Any]:
+        """The result for --json: that of each database in the order of the list, and the names of those that failed."""
+        return {
+            "databases": {
+                name: of_result(self.results[name]) if name in self.results else {"error": why(self.failures[name])}
+                for name in self.names
+            },
+            "failed": [name for name in self.names if name in self.failures],
+        }
+
+    def exit_if_failed(self) -> None:
+        """End the command with the exit code of a failure, if there was one."""
+        if failed := [name for name in self.names if name in self.failures]:
+            say(f"{len(failed)} of {len(self.names)} databases failed: {', '.join(failed)}")
+            raise typer.Exit(max(map(exit_code, self.failures.values())))
+
+    def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
+        began, first_s, waiting = time.monotonic(), patience_s(self._settings), list(self.names)
+        for name in self.names:
+            # A thread that waits for a frozen server cannot be stopped, and must not keep the process alive.
+            threading.Thread(target=self._on, args=(name,), name=f"database {name}", daemon=True).start()
+        while waiting:
+            try:
+                name, outcome = self._arrived.get(timeout=0.1)
+            except queue.Empty:
+                for name in tuple(waiting):
+                    with self._called:
+                        limit_s = self._limit_s if self._answered.get(name) else first_s
+                        if time.monotonic() - began < limit_s:
+                            continue
+                        self._answered.setdefault(name, None)
+                    waiting.remove(name)
+                    yield name, DatabaseUnavailable(f"no answer within {limit_s:g} s")
+            else:
+                if name in waiting:
+                    waiting.remove(name)
+                    yield name, outcome
+
+    def _on(self, name: str) -> None:
+        try:
+            settings = self._settings.of(name)
+            self._identify(name, settings)
+            self._arrived.put((name, self._work(settings)))
+        except Exception as error:  # the main thread reports or raises it
+            self._arrived.put((name, error))
+
+    def _identify(self, name: str, settings: Settings) -> None:
+        """Raise an error unless *name* answers in time, and is the only name of its database."""
+        found = None
+        try:
+            with connection(settings) as conn:
+                found = naming.identity(conn, settings.schema_)
+        finally:
+            with self._called:
+                found = self._answered.setdefault(name, found)
+                self._called.notify_all()
+        if found is None:
+            raise DatabaseUnavailable("it has answered too late")
+        if found.name is not None:
+            return
+        with self._called:
+            self._called.wait_for(lambda: len(self._answered) == len(self.names), _ROLL_CALL_S)
+            same = [other for other, one in self._answered.items() if one and one.place == found.place]
+        if len(same) > 1:
+            raise SettingsInvalid([f"{' and '.join(sorted(same))} lead to the same database: list each database once"])
+
+
+def why(error: SupervisorError) -> str:
+    """Why a database of the list has failed, in one line."""
+    if isinstance(error, DatabaseUnavailable):
+        return mask(f"it is down, or its address in SUPERVISOR_DATABASES is wrong: {error.reason}")
+    return one_line(error)

@@ -1,0 +1,83 @@
+"""The first page of a dashboard for several databases: the sum, a line for each, and which ones do not answer.
+
+Always true: the page waits for no database longer than _WAIT_S, and not at all for one that is known to be down. The
+sum leaves out the databases that it names as missing.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from supervisor.dashboard.error_pages import problem
+from supervisor.dashboard.navigation import database_path
+from supervisor.dashboard.pages import overview
+from supervisor.dashboard.pages.queues import MINUTES
+from supervisor.dashboard.render import Page
+from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.errors import DatabaseUnavailable, SupervisorError
+
+_WAIT_S: Final = 1.0
+_SILENT_S: Final = 3.0
+"""While a database is asked again, its last figures are shown for this long."""
+_RECENT_S: Final = 10.0
+_CAPPED: Final = ("due", "scheduled", "waiting", "dead")
+_SUMMED: Final = (*_CAPPED, "running", "done_in_hour", "bad_in_hour")
+
+
+class DatabaseLine:
+    """The line of one database. Its question goes on when a page has stopped waiting for it."""
+
+    def __init__(self, answers: SharedAnswers) -> None:
+        self._answers = answers
+        self._asking: asyncio.Task[None] | None = None
+        self._asked_at = self._ended_at = -math.inf
+        self._last: dict[str, Any] = {}
+
+    async def now(self) -> dict[str, Any]:
+        """`state` is up, with the figures; or slow, down or refused, with the `reason`."""
+        if self._asking is None or self._asking.done():
+            self._asked_at, self._asking = time.monotonic(), asyncio.create_task(self._ask())
+        asking, recent = self._asking, time.monotonic() - self._ended_at < _RECENT_S
+        if recent and self._last["state"] != "up":
+            return self._last
+        await asyncio.wait({asking}, timeout=max(0.0, self._asked_at + _WAIT_S - time.monotonic()))
+        waited_s = time.monotonic() - self._asked_at
+        if asking.done():
+            asking.result()
+        elif not recent or waited_s >= _SILENT_S:
+            return {"state": "slow" if waited_s < _SILENT_S else "down", "reason": f"no answer for {waited_s:.0f} s."}
+        return self._last
+
+    async def _ask(self) -> None:
+        try:
+            data = await overview.figures(self._answers)
+        except SupervisorError as error:
+            state = "down" if isinstance(error, DatabaseUnavailable) else "refused"
+            self._last = {"state": state, "reason": problem(error).data["reason"]}
+        else:
+            workers = sum(len(one["workers"]) for one in data["supervisors"] if one["alive"])
+            self._last = {"state": "up", "totals": data["totals"], "workers": workers, "remarks": data["remarks"]}
+        self._ended_at = time.monotonic()
+
+
+async def page(lines: Mapping[str, DatabaseLine]) -> Page:
+    """The page for the databases of these names."""
+    states = await asyncio.gather(*(line.now() for line in lines.values()))
+    databases = [{"name": name, "path": database_path(name), **one} for name, one in zip(lines, states, strict=True)]
+    counted = [one["totals"] for one in databases if one["state"] == "up"]
+    ages = [one["oldest_due_s"] for one in counted if one["oldest_due_s"] is not None]
+    data = {
+        "asked_at": datetime.now(UTC),
+        "minutes": MINUTES,
+        "missing": [one["name"] for one in databases if one["state"] != "up"],
+        "totals": {
+            **{key: sum(one[key] for one in counted) for key in _SUMMED},
+            **{f"{key}_at_least": any(one[f"{key}_at_least"] for one in counted) for key in _CAPPED},
+            "oldest_due_s": max(ages, default=None),
+        },
+        "databases": databases,
+    }
+    return Page("databases.html", "Databases", data, refresh_s=2.0)

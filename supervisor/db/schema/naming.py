@@ -1,0 +1,104 @@
+"""The name of a database, and with it its range of job ids.
+
+    no name --migrate with a name--> the sequence of job ids moves into the range; its comment holds the name
+
+The comment also holds the last id that was given out before. Jobs keep those ids, and `parents_problem` accepts them
+(functions/028_options.sql). Every role can read a comment, and pg_dump keeps it.
+
+Always true: a database is named once. Its ids never go down, because they order the jobs of a key.
+
+Elsewhere: which range a name has (runtime/id_ranges.py).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from psycopg import AsyncConnection, Connection
+from psycopg.rows import tuple_row
+
+from supervisor.db import statements
+from supervisor.errors import SettingsInvalid
+from supervisor.runtime.id_ranges import check_database_name, ids_of
+
+REFUSED: Final = "PSN01"
+"""The SQLSTATE with which `naming` refuses a name."""
+
+_STORED: Final = """(
+        select substring(pg_catalog.obj_description(c.oid, 'pg_class') from '^database ([^,]+), earlier ids')
+          from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+         where n.nspname = {schema_literal} and c.relname = 'job_id_seq')"""
+_IDENTITY: Final = (
+    f"select {_STORED}, current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
+)
+_OTHER: Final = (
+    "the database at the address of {wanted} is named {stored}, and has the job ids of that name: correct the address "
+    "or the name. If it is a copy that shall be a new database, drop its schema {schema} and migrate it"
+)
+_NAMING: Final = """
+    -- the name of the database, and its job ids
+    declare
+        stored constant text := {stored};
+        given bigint;
+    begin
+        if stored <> '{name}' then
+            raise exception using errcode = '{refused}', message = '{other}';
+        elsif stored is null then
+            -- This waits for transactions that have taken ids, and lets no other take one.
+            alter sequence {{schema}}.job_id_seq no cycle;
+            given := (select s.last_value - (not s.is_called)::integer from {{schema}}.job_id_seq s);
+            if given >= {last} then
+                raise exception using errcode = '{refused}', message = 'this database has given out the job id '
+                    || given || ', and the ids of {name} end at {last}. Choose another name';
+            end if;
+            execute 'alter sequence {{schema}}.job_id_seq minvalue {first} maxvalue {last} start {first} restart '
+                || greatest(given, {first});
+            if given > 0 or {first} > 1 then
+                perform nextval('{{schema}}.job_id_seq');  -- so that the sequence tells which ids are in the past
+            end if;
+            execute 'comment on sequence {{schema}}.job_id_seq is '
+                || quote_literal('database {name}, earlier ids up to ' || least(given, {first} - 1));
+        end if;
+    end;
+"""
+
+
+class DatabaseIdentity(NamedTuple):
+    """Which database a connection leads to.
+
+    Attributes:
+        name: The name that `migrate` gave it. None if it has none, or no queue.
+        place: Equal for all addresses of one database, until its server restarts.
+    """
+
+    name: str | None
+    place: tuple[str, str]
+
+    def require(self, name: str | None, schema: str) -> None:
+        """Raise SettingsInvalid if the database is expected to be *name*, and has another name."""
+        if name is not None and self.name not in (None, name):
+            raise SettingsInvalid([_OTHER.format(wanted=name, stored=self.name, schema=schema)])
+
+
+def naming(schema: str, name: str) -> str:
+    """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""
+    ids = ids_of(check_database_name(name))
+    other = _OTHER.format(wanted=name, stored="' || stored || '", schema=schema)
+    made = _NAMING.format(stored=_STORED, name=name, refused=REFUSED, other=other, first=ids[0], last=ids[-1])
+    return statements.render(made, schema)
+
+
+def identity(conn: Connection[Any], schema: str) -> DatabaseIdentity:
+    """Ask which database this is. It needs no right, and no schema."""
+    [(name, *place)] = conn.cursor(row_factory=tuple_row).execute(_question(schema)).fetchall()
+    return DatabaseIdentity(name, tuple(place))
+
+
+async def identity_async(conn: AsyncConnection[Any], schema: str) -> DatabaseIdentity:
+    """Do what `identity` does, on an async connection."""
+    [(name, *place)] = await (await conn.cursor(row_factory=tuple_row).execute(_question(schema))).fetchall()
+    return DatabaseIdentity(name, tuple(place))
+
+
+def _question(schema: str) -> bytes:
+    return statements.render(_IDENTITY, schema).encode()
