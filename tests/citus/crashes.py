@@ -38,7 +38,7 @@ class SetUp(NamedTuple):
             [(held_up,)] = wait_until(lambda: self.node.run(WAITING), 30, "a commit waits on the node")
             crash(self.queue)
             holder.close()
-        doing = f"select from pg_stat_activity where pid = {held_up}"
+        doing = f"select 1 from pg_stat_activity where pid = {held_up}"
         wait_until(lambda: not self.node.run(doing), 30, "the node has ended its part")
         self.queue.run("select recover_prepared_transactions()", admin=True)
         wait_until(lambda: not self.node.run("select gid from pg_prepared_xacts"), 30, "nothing is prepared")

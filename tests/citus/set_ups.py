@@ -15,6 +15,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from bench.tools.citus import Member
 from supervisor import CitusNode, enqueue, node_of
 from supervisor.db.schema import roles
+from supervisor.db.schema.citus import removal
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.script import script
 from supervisor.errors import CitusUnsupported, NodeUnknown, SchemaMissing
@@ -41,7 +42,7 @@ def owner(server: Member) -> str:
 
 
 def has_schema(server: Member, schema: str) -> bool:
-    return server.run(f"select from pg_namespace where nspname = '{schema}'") != []
+    return server.run(f"select 1 from pg_namespace where nspname = '{schema}'") != []
 
 
 def is_two_phase(coordinator: Member, tenant: int, *statements: str) -> bool:
@@ -198,9 +199,13 @@ def test_a_node_refuses_a_schema_with_copied_functions(coordinator: Member, node
     assert "only holds copies" in doctor(node)[0]
 
 
-def test_a_node_takes_a_schema_that_was_made_on_the_coordinator(coordinator: Member, node: Member, schema: str) -> None:
+def test_a_schema_from_the_coordinator_holds_separate_queues(coordinator: Member, node: Member, schema: str) -> None:
     coordinator.run(f"create schema {schema}")
-    assert migrate(node.url, schema).functions_installed
+    migrate(coordinator.url, schema)
+    migrate(node.url, schema)
+    coordinator.run(removal(schema))
+    assert not has_schema(coordinator, schema)
+    assert node.run(f"select count(*) from {schema}.job") == [(0,)]
 
 
 def test_the_node_of_a_tenant_has_its_rows(members: list[Member]) -> None:

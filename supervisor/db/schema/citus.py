@@ -139,7 +139,7 @@ def two_phase(schema: str, tables: Iterable[str]) -> str:
 
 
 def removal(schema: str) -> str:
-    """The statement that drops the queue in *schema*. A plain `drop schema` would drop the queues of all nodes."""
+    """The statement that drops the queue in *schema*, but never the queues of other servers."""
     return _filled(_REMOVE, schema, ())
 
 
