@@ -5,7 +5,7 @@
 In a preStop hook, use `supervisor drain --wait`. The SIGTERM that follows then ends the service at once.
 
 Always true: the signal goes only to the process that wrote the run file, never to another process that got the
-same pid later. If several services run here, `--pid` must name one of them.
+same pid later. If several services run here, `--pid` or `--database` must name one of them.
 """
 
 import os
@@ -42,7 +42,7 @@ def drain(
 
     refuse_on_windows("the service", "run this command in the WSL or the container where it runs")
     settings = load(several=True, run_dir=run_dir)
-    found = _choose(settings.run_dir, pid)
+    found = _choose(settings.run_dir, pid, settings.database_name)
     pid, began = int(found["pid"]), time.monotonic()
     if found.get("state") != "drained":
         try:
@@ -75,15 +75,18 @@ def drain(
         output.console().print(f"the supervisor (pid {pid}) {how}, after {took:.1f} s", style="green")
 
 
-def _choose(run_dir: Path, pid: int | None) -> dict[str, Any]:
+def _choose(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
     from supervisor.cli.error_report import CommandFailed
     from supervisor.parent.reporting.runfile import living
 
     found = living(run_dir)
     if pid is not None:
         found = [facts for facts in found if facts["pid"] == pid]
+    if database is not None:
+        found = [facts for facts in found if facts.get("database") == database]
     if not found:
         which = f"with pid {pid} " if pid is not None else ""
+        which += f"of database {database} " if database is not None else ""
         raise CommandFailed(
             f"no supervisor {which}runs here: {run_dir} has no run file of a running supervisor. "
             "Run this command as the user of the service and with its SUPERVISOR_RUN_DIR"

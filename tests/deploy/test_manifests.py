@@ -238,6 +238,8 @@ def test_the_scalers_that_ask_prometheus_leave_out_queues_that_are_held(tmp_path
     [trigger] = of_kind(kustomized("small+scale-keda-prometheus"), "ScaledObject")["spec"]["triggers"]
     query = trigger["metadata"]["query"]
     for_adapter = (ROOT / "deploy/kubernetes/components/scale-hpa/kustomization.yaml").read_text()
+    assert for_adapter.count("<<.LabelMatchers>>") == query.count("supervisor_"), "the HPA's selector narrows each"
+    for_adapter = for_adapter.replace(",<<.LabelMatchers>>", "").replace("{<<.LabelMatchers>>}", "")
     assert query in " ".join(for_adapter.replace("#", "").split())
 
     def queue(name: str, age: int, held: int, reason: str) -> list[dict[str, str]]:

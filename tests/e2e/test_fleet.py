@@ -1,6 +1,7 @@
 """Three databases as one fleet: the commands, the services and the dashboard, also while one is down or frozen."""
 
 import json
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -8,9 +9,11 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from supervisor.cli.each_database import EachDatabase
 from supervisor.db.schema.migrate import migrate
 from supervisor.runtime import exit_codes
 from supervisor.runtime.id_ranges import ids_of
+from supervisor.settings import Settings
 from tests.e2e.test_cli import COMMAND, Cli
 from tests.support import logins, warm
 from tests.support.browser import started
@@ -154,7 +157,7 @@ def test_with_one_of_three_stopped_the_others_go_on_and_the_dashboard_names_it(
         migrate(fleet["asia"].conninfo, database_name="asia")
         services = {}
         for name, db in fleet.items():
-            one = Service(db, arguments=["--database", name], processes=1, health_port="auto")
+            one = Service(db, arguments=["--database", name], processes=1, health_port="auto", run_dir=tmp_path / name)
             one.env["SUPERVISOR_DATABASES"] = listed(fleet, **{name: one.env.pop("SUPERVISOR_DATABASE_URL")})
             services[name] = stack.enter_context(one)
         cli = commands(tmp_path, listed(fleet, "reader"))
@@ -182,6 +185,21 @@ def test_with_one_of_three_stopped_the_others_go_on_and_the_dashboard_names_it(
 
         third.start()
         page.wait_json("/", lambda data: data["missing"] == [])
+
+        local = Cli(tmp_path / "eu")
+        assert local("drain", "--database", "eu", "--json").document["pid"] == services["eu"].parent_pid
+        local("drain", "--database", "us").refused(exit_codes.FAILED, "no supervisor of database us")
+
+
+def test_a_database_that_freezes_in_the_middle_of_a_command_is_given_up(fleet: Fleet) -> None:
+    thawed = threading.Event()
+    each = EachDatabase(Settings.load(databases=listed({"eu": fleet["eu"]})), lambda _: thawed.wait(), limit_s=0.2)
+    try:
+        each.run(None)
+    finally:
+        thawed.set()
+    assert each.document(dict)["failed"] == ["eu"]
+    assert "no answer within 0.2 s" in str(each.failures["eu"])
 
 
 def test_one_login_opens_each_database_and_a_command_reaches_only_the_chosen_one(fleet: Fleet, tmp_path: Path) -> None:

@@ -33,6 +33,7 @@ class Reporting:
         self._dispatch = dispatch
         self._parts = Parts()
         self._runfile = RunFile(settings.run_dir)
+        self._names = {"name": settings.name, "database": settings.database_name}
         gauges = metrics.Gauges()
         gauges.ask(lambda: of_service(common.health, renewed_at=workers.leases.renewed_at))
         self._server: HealthServer | None = None
@@ -77,12 +78,12 @@ class Reporting:
     def say_state(self, state: ServiceState) -> None:
         """Report that the service is in *state* now."""
         self._common.health.set_state(state)
-        self._runfile.write(state=str(state), name=self._common.settings.name, health_port=self.port)
+        self._runfile.write(state=str(state), **self._names, health_port=self.port)
         self._dispatch.heartbeat.beat_now()  # `supervisor status` reads it from the database
 
     def say_drained(self) -> None:
         """Report that all work has ended. The service stays until it is asked to exit."""
-        self._runfile.write(state="drained", name=self._common.settings.name)
+        self._runfile.write(state="drained", **self._names)
         self._dispatch.heartbeat.beat_now()
 
     async def stop(self) -> None:
