@@ -32,12 +32,12 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 TOPIC = "observed"
-VARIABLES = {"$job": "supervisor", "$instance": ".*", "$queue": ".*", "$__rate_interval": "20s"}
+VARIABLES = {"$job": "supervisor", "$database": "", "$instance": ".*", "$queue": ".*", "$__rate_interval": "20s"}
 
 
 def left_of_the_comparison(expression: str) -> str:
     """What an alert compares."""
-    bare = re.sub(r"^absent\((.*)\)$", r"\1", expression.strip()).partition(" unless ")[0]
+    bare = re.sub(r"^absent\((\w+)\).*", r"\1", expression.strip()).partition(" unless ")[0]
     return re.sub(r"\s*(==|>|<)\s*[0-9.e]+(?=$|\s+and\b)", "", bare)
 
 
