@@ -20,6 +20,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+import django
+from django.core.exceptions import AppRegistryNotReady
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
@@ -130,8 +132,16 @@ def own_transaction(alias: str, job_id: int, read_committed: bool) -> Iterator[A
 def connected_like(conn: Any) -> Any:
     """The project's connection to the database of the psycopg connection *conn*. None if it has none.
 
-    Only the settings of the project are read. Its apps need not be loaded.
+    The project's apps are loaded only if its backend needs them, as that of django-tenants does.
     """
+    try:
+        return _connected_like(conn)
+    except AppRegistryNotReady:
+        django.setup()
+        return _connected_like(conn)
+
+
+def _connected_like(conn: Any) -> Any:
     wanted = conn.execute(_IDENTITY).fetchone()
     for wrapper in connections.all():
         if wrapper.vendor == "postgresql":

@@ -16,6 +16,7 @@ Elsewhere: options (declaration.py); results (results.py); what workers do (runn
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -39,7 +40,7 @@ from supervisor.django.interface import (
     normalize_json,
 )
 from supervisor.django.interface import Task as AnyTask
-from supervisor.django.results import job_of, new_result, read, result_id, task_of
+from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
@@ -102,9 +103,10 @@ class Backend(BaseTaskBackend):
         Raises:
             TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it belongs to no task.
         """
-        if (job := job_of(result_id)) is None:
-            raise backport.error(TaskResultDoesNotExist, result_id)
-        return self._result(*job)
+        for job in jobs_of(result_id):
+            with suppress(TaskResultDoesNotExist):
+                return self._result(*job)
+        raise backport.error(TaskResultDoesNotExist, result_id)
 
     def check(self, **kwargs: Any) -> list[Any]:
         """The system checks of this backend."""

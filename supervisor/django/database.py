@@ -43,12 +43,16 @@ def worker_database() -> str | None:
 
 def queue_alias() -> str:
     """The alias of the database that has the queue, whatever transaction the caller is in."""
+    return _routed() or worker_database() or DEFAULT_DB_ALIAS
+
+
+def _routed() -> str | None:
     if apps.is_installed("supervisor.django"):
         model = apps.get_model(LABEL, "Job")
         for one in router.routers:  # `router.db_for_write` would not say whether any of them has an opinion
             if hasattr(one, "db_for_write") and (alias := one.db_for_write(model)):
                 return str(alias)
-    return worker_database() or DEFAULT_DB_ALIAS
+    return None
 
 
 def queue_connection() -> Any:
@@ -70,6 +74,10 @@ def enqueue_alias() -> str:
     """The alias of the database to which a task is added now. Raises InvalidJob."""
     usual = queue_alias()
     depths = {one.alias: _depth(one) for one in connections.all(initialized_only=True) if one.in_atomic_block}
+    if _routed() not in (None, DEFAULT_DB_ALIAS):
+        # A bare atomic() or ATOMIC_REQUESTS does not hold the rows of a tenant either, and its task has to run there.
+        own = {alias for alias, depth in depths.items() if depth == 2 and alias != DEFAULT_DB_ALIAS}
+        depths = {alias: depth for alias, depth in depths.items() if alias in own or alias == usual}
     for least in (2, 1):
         around = [alias for alias, depth in depths.items() if depth >= least]
         if usual in around:

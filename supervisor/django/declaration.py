@@ -40,6 +40,7 @@ from supervisor.model.options import OPTIONS, DeclaredOptions, Where, overridden
 if TYPE_CHECKING:
     from supervisor.model.backoff import Backoff, BackoffFunction
     from supervisor.model.cron import Cron
+    from supervisor.model.handler import Handler
     from supervisor.model.job_options import Enqueued, Seconds
     from supervisor.model.options import AfterFailed, OnConflict
     from supervisor.model.retry_on import RetryOn
@@ -86,6 +87,7 @@ class TaskOptions(UsingOptions, total=False):
     result_for: Seconds | None
     max_result_bytes: int
     rehearse: bool
+    when_dead: Handler[...]
 
 
 FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)

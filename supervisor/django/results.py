@@ -23,7 +23,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.conf import settings
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -51,14 +51,19 @@ def result_id(database: str, job_id: int) -> str:
     return f"{database}:{job_id}" if is_one_of_several(database) else str(job_id)
 
 
-def job_of(result: object) -> tuple[str, int] | None:
-    """The alias of the database and the job that the id of a *result* names. None if it can name none."""
+def jobs_of(result: object) -> list[tuple[str, int]]:
+    """The jobs that the id of a *result* may name, each after the alias of its database, the likeliest first.
+
+    A bare number is of the default database, or release 0.2.0 has given it in that of the router.
+    """
     database, colon, number = str(result).rpartition(":")
     if not (number.isascii() and number.isdecimal() and len(number) < 20 and 0 < int(number) < 2**63):
-        return None
-    if not colon:
-        return queue_alias(), int(number)
-    return (database, int(number)) if database in connections and belongs(database) else None
+        return []
+    if colon:
+        return [(database, int(number))] if database in connections and belongs(database) else []
+    usual = queue_alias()
+    or_default = usual != DEFAULT_DB_ALIAS and belongs(DEFAULT_DB_ALIAS)
+    return [(alias, int(number)) for alias in (usual, DEFAULT_DB_ALIAS)[: 1 + or_default]]
 
 
 def task_of(kind: str) -> Task[..., Any] | None:

@@ -17,7 +17,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.errors import HandlersFailed, SupervisorError
-from supervisor.preflight.findings import Findings, Found
+from supervisor.preflight.findings import Findings, Misfit
 from supervisor.runtime.package import interpreter
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.runtime.platform.windows import refuse_on_windows
@@ -60,7 +60,7 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
             if (cause := _collect(process, answers, until, findings)) is not None:
                 causes.append(cause)
     if causes:
-        findings.add("jobs", "", Found("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
+        findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
     return findings
 
 
@@ -80,7 +80,7 @@ def _collect(process: subprocess.Popen[bytes], answers: IO[bytes], until: float,
     """Add what *process* finds to *findings*. Return why it has not checked all of its share, if so."""
     try:
         code = process.wait(max(0.0, until - time.monotonic()))
-        cause = f"a handler has ended the check's process, with {f'signal {-code}' if code < 0 else f'code {code}'}"
+        cause = f"the check's process has ended with {f'signal {-code}' if code < 0 else f'code {code}'}"
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

@@ -43,18 +43,19 @@ RULES: Final = {
         "would fail before they are back where they were",
         "let the code between the steps take the values that are stored",
     ),
-    "unchecked": Rule("problem", "were not checked", "raise --time-limit, or check fewer queues with --queue"),
+    "unchecked": Rule("problem", "were not checked", "mend what has ended the process, or raise --time-limit"),
     "unknown": Rule(
         "warning",
         "could not be followed to their last step",
         "move what the handler does between its steps into steps, and open clients at their first use",
     ),
+    "agent": Rule("note", "were not followed into an agent that release 0.2.0 has begun", "keep its name and tools"),
     "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
 }
 
 
-class Found(NamedTuple):
+class Misfit(NamedTuple):
     """What is wrong with one job or schedule. *rule* is a key of RULES."""
 
     rule: str
@@ -101,7 +102,7 @@ class Findings:
     schedules: int = 0
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
-    def add(self, of: str, kind: str, found: Found, examples: Iterable[int | str], count: int = 1) -> None:
+    def add(self, of: str, kind: str, found: Misfit, examples: Iterable[int | str], count: int = 1) -> None:
         """Count *found* for *count* jobs or schedules."""
         key = (of, kind, *found)
         if key not in self._groups and len(self._groups) >= _MOST_GROUPS:  # errors may quote the values of each job
@@ -128,4 +129,4 @@ class Findings:
         self.replayed += document["replayed"]
         self.schedules += document["schedules"]
         for one in document["findings"]:
-            self.add(one["of"], one["kind"], Found(one["check"], one["detail"]), one["examples"], one["count"])
+            self.add(one["of"], one["kind"], Misfit(one["check"], one["detail"]), one["examples"], one["count"])

@@ -27,7 +27,7 @@ from supervisor.db.queries.steps import readable
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
-from supervisor.preflight.findings import Findings, Found
+from supervisor.preflight.findings import Findings, Misfit
 from supervisor.preflight.replay import MOST_S, Replay
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import refuse_outside_calls
@@ -92,16 +92,16 @@ def _of_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
     return findings
 
 
-def _misfit(kind: str, payload: str) -> Found | None:
+def _misfit(kind: str, payload: str) -> Misfit | None:
     """Why no handler could be called with *payload*, if that is so."""
     if (handler := registry().get(kind) or find(kind)) is None:
-        return Found("kind", "")
+        return Misfit("kind", "")
     try:
         handler.bind(payload)
     except PayloadInvalid as error:
-        return Found("payload", error.reason)
+        return Misfit("payload", error.reason)
     except CannotDecrypt as error:
-        return Found("key", str(error))
+        return Misfit("key", str(error))
     return None
 
 
@@ -113,7 +113,7 @@ def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findin
             try:
                 replays.append(Replay(job, [readable(step) for step in steps]))
             except CannotDecrypt as error:
-                found = Found("key", str(error))
+                found = Misfit("key", str(error))
         if found is not None:
             findings.add("jobs", job.kind, found, [job.id])
     findings.replayed = len(replays)
@@ -124,7 +124,7 @@ def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findin
     return findings
 
 
-def _alone(replay: Replay) -> Found | None:
+def _alone(replay: Replay) -> Misfit | None:
     try:
         replay.perform()
     except Exception as error:  # of a start hook
@@ -132,8 +132,8 @@ def _alone(replay: Replay) -> Found | None:
     return replay.found()
 
 
-async def _side_by_side(replays: Sequence[Replay]) -> list[Found | None]:
-    ends: list[Found | None] = []
+async def _side_by_side(replays: Sequence[Replay]) -> list[Misfit | None]:
+    ends: list[Misfit | None] = []
     for start in range(0, len(replays), _AT_ONCE):
         some = replays[start : start + _AT_ONCE]
         for one in some:

@@ -18,7 +18,7 @@ from supervisor.inline.job_services import OneRun, without_database
 from supervisor.inline.perform import Performance
 from supervisor.model.hooks import Hooks
 from supervisor.model.steps import Waiting, is_wait
-from supervisor.preflight.findings import Found
+from supervisor.preflight.findings import Misfit
 from supervisor.rehearsal.outside_calls import speaks_of_refusal
 from supervisor.runtime.causes import with_causes
 from supervisor.worker.durable.branches import lineages_of
@@ -88,7 +88,7 @@ class Replay(Performance):
     def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
         self.store = _StoredSteps(steps, self._look)
         self._steps = steps
-        self._instead: Found | None = None
+        self._instead: Misfit | None = None
         super().__init__(job, replace(without_database(self.store), rehearsal=True, undone=True))
 
     def timeout_of(self, handler: Handler[...]) -> float:
@@ -118,46 +118,48 @@ class Replay(Performance):
         new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
         for call in new if self._instead is None else ():
             if (stored := next((one for one in self._left_out() if _comes_after(one, call)), None)) is not None:
-                self._instead = Found("order", f"{call.name!r} would begin, and {stored.name!r} is stored")
+                self._instead = Misfit("order", f"{call.name!r} would begin, and {stored.name!r} is stored")
+                if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
+                    self._instead = Misfit("agent", "")
                 return
 
-    def found(self) -> Found | None:
+    def found(self) -> Misfit | None:
         """What a deploy would do wrong with the job, if anything."""
         error = self.exception
         if self._instead is not None:
             return self._instead
         if self.store.needs_results:
-            return Found("unknown", "the results of a gather are too large to be read here")
+            return Misfit("unknown", "the results of a gather are too large to be read here")
         if isinstance(error, InvalidStep):
-            return Found("step", self._general(f"step {_without_number(error.step)!r}: {error.reason}"))
+            return Misfit("step", self._general(f"step {_without_number(error.step)!r}: {error.reason}"))
         if isinstance(error, CannotDecrypt):
-            return Found("key", self._general(str(error)))
+            return Misfit("key", self._general(str(error)))
         if not (left_out := self._left_out()):
             return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
-            return Found("unknown", f"the code between its steps took more than {MOST_S:g} s")
+            return Misfit("unknown", f"the code between its steps took more than {MOST_S:g} s")
         if error is not None and not is_wait(error):
             return self.failure(error)
         conductor = self._conductor
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
-        return Found("skipped", repr(left_out[0].name))
+        return Misfit("skipped", repr(left_out[0].name))
 
-    def _former_name(self) -> Found | None:
+    def _former_name(self) -> Misfit | None:
         conductor, handler = self._conductor, self.run.handler
         if conductor is None or handler is None or handler.when_dead is None:
             return None
         former = (one.name for one in self._steps if one.name in (conductor.tree.renames or ()))
-        return next((Found("former", repr(name)) for name in former), None)
+        return next((Misfit("former", repr(name)) for name in former), None)
 
-    def failure(self, error: BaseException) -> Found:
+    def failure(self, error: BaseException) -> Misfit:
         """The finding for an *error* of the application's code."""
         text = self._general(f"{type(error).__name__}: {error}")
         refused = any(
             isinstance(one, OSError) or speaks_of_refusal(str(one)) or "read-only transaction" in str(one)
             for one in with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
         )
-        return Found("unknown", f"a check calls and changes nothing ({text})") if refused else Found("error", text)
+        return Misfit("unknown", f"a check calls and changes nothing ({text})") if refused else Misfit("error", text)
 
     def _general(self, text: str) -> str:
         """*text* as it is the same for other jobs."""

@@ -1,6 +1,7 @@
 """A project with several databases: a task commits with the surrounding transaction, and its result names it."""
 
 import os
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -9,8 +10,10 @@ from django.db import connections, transaction
 from django.test import override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
-from supervisor.django import database, worker_database
+from supervisor import Ended, handler
+from supervisor.django import database, task, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
+from supervisor.django.running import declare
 from supervisor.django.schema import install
 from supervisor.runtime.id_ranges import ids_of
 from supervisor.testing import drain
@@ -100,6 +103,14 @@ def test_among_several_transactions_the_own_ones_count_and_then_the_router(queue
     assert with_jobs(queues) == ["two", "three"]
 
 
+def test_a_bare_transaction_takes_no_task_away_from_the_tenant_of_the_router(queues):
+    of_default = add.enqueue(1)
+    with routed(ToThree):
+        assert add.get_result(of_default.id).id == of_default.id
+        assert enqueue_in("default").id.startswith("three:")
+        assert enqueue_in("default", "two").id.startswith("two:")
+
+
 def test_a_project_with_one_service_loses_no_task(queues):
     queues["three"].execute("drop schema supervisor cascade")
     enqueue_in("three")
@@ -141,3 +152,12 @@ def test_commands_take_an_alias(queues, monkeypatch):
     os.environ["SUPERVISOR_DATABASE_URL"] = queues["default"].conninfo
     with pytest.raises(CommandError, match="name different databases"):
         call_command("supervisor", "status", "--database=two")
+
+
+def test_a_task_takes_a_follow_up(site, monkeypatch):
+    monkeypatch.setattr(sys.modules[handler.__module__], "_registry", {})
+
+    @handler("undo")
+    def undo(ended: Ended): ...
+
+    assert declare(task(when_dead=undo)(add.func)).when_dead is undo

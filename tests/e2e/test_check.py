@@ -141,7 +141,7 @@ def test_what_cannot_be_checked_is_never_a_pass_and_has_no_effect(db, shop, tmp_
             provider.accept()
     assert found(f"open('{tmp_path}/written', 'w')", code=exit_codes.WARNINGS)[0] == "unknown"
     assert not (tmp_path / "written").exists()
-    assert found("os._exit(9)") == ("unchecked", "a handler has ended the check's process, with code 9")
+    assert found("os._exit(9)") == ("unchecked", "the check's process has ended with code 9")
     assert found("time.sleep(600)", "--time-limit", "1") == ("unchecked", "the time limit has passed")
     shop.write("import no_such_module")
     assert "no_such_module" in shop.check(code=exit_codes.CONFIG).err
@@ -176,6 +176,21 @@ def test_a_renamed_step_of_a_job_with_a_follow_up_is_noted(db, shop):
     shop.until_all_wait(1)
     release("'one', int, formerly='first'")
     assert [(one["check"], one["detail"]) for one in shop.found(code=0)["findings"]] == [("former", "'first'")]
+
+
+def test_a_follow_up_that_has_undone_a_step_passes(db, shop):
+    undo = """from supervisor import Ended
+@handler("undo")
+def undo(job: Job, ended: Ended):
+    job.undo(ended.steps[0], int)
+    job.wait_for("go")
+@handler("waits", when_dead=undo)"""
+    shop.write(WAITS.replace('@handler("waits")', undo).replace("BETWEEN", "pass"))
+    job_id = enqueue(db.connect(), "waits").id
+    shop.until_all_wait(1)
+    cancel_jobs(db.connect(), job_id)
+    shop.until_all_wait(1)
+    assert shop.found(code=0) == {"jobs": 1, "replayed": 1, "schedules": 0, "findings": []}
 
 
 def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):

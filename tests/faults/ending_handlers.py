@@ -11,8 +11,9 @@ from tests.support.handlers import record
 
 @handler("end.note", max_crashes=1000, queue="notes")
 async def note(job: Job, ended: Ended) -> None:
+    row = [ended.id, ended.reason, len(ended.steps), [step.name for step in ended.unfinished]]
     async with job.transaction() as conn:
-        await conn.execute("insert into followed values (%s, %s, %s)", [ended.id, ended.reason, len(ended.steps)])
+        await conn.execute("insert into followed values (%s, %s, %s, %s)", row)
 
 
 @handler("end.work", when_dead=note, backoff=lambda _: 0.05, max_attempts=2, max_crashes=1000, kill_after=0.3)
@@ -24,11 +25,11 @@ async def work(job: Job, act: str) -> None:
     if act == "gives up":
         raise Cancel("no")
     if act == "segfaults":
-        os.kill(os.getpid(), signal.SIGSEGV)
+        await job.step("charge", os.kill, os.getpid(), signal.SIGSEGV)
     if act == "waits":
         await job.wait_for("never")
     if act == "hangs":
-        await asyncio.sleep(600)
+        await job.step("charge", asyncio.sleep, 600)
     if act == "misses a signal":
         await job.wait_for("never", 0.2)
 

@@ -31,7 +31,9 @@ WAYS = {  # by the reason: the act, and the options
 
 @pytest.fixture(autouse=True)
 def followed(db):
-    db.execute("create table followed (id bigint, reason text, steps int); grant all on followed to public")
+    db.execute(
+        "create table followed (id bigint, reason text, steps int, unfinished text[]); grant all on followed to public"
+    )
 
 
 def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
@@ -49,6 +51,18 @@ def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
     assert {(job(db, one)["status"], job(db, one)["last_error"][:9]) for one in ids} == {("dead", "deadline:")}
     assert db.rows("select job_id from effects") == [(ids[-1],)]
     assert get_job(conn, ids[0]).reason == "deadline"
+
+
+def test_a_follow_up_learns_of_the_step_that_a_crash_or_a_cancel_has_cut_off(db, service):
+    conn = db.connect()
+    service(handlers=HANDLERS, processes=1)
+    enqueue(conn, "end.work", {"act": "segfaults"}, max_crashes=1)
+    db.wait_for("select count(*) from followed", 1, 60)
+    hangs = enqueue(conn, "end.work", {"act": "hangs"}).id
+    db.wait_for(f"select count(*) from supervisor.step where job_id = {hangs} and name = 'charge'", 1, 30)
+    cancel_jobs(conn, hangs)
+    db.wait_for("select count(*) from followed", 2, 60)
+    assert db.rows("select steps, unfinished from followed") == [(1, ["charge"])] * 2
 
 
 def test_jobs_that_end_while_the_first_service_starts_have_their_follow_ups(db, service):

@@ -1,3 +1,6 @@
+import subprocess
+import sys
+
 from django.db import transaction
 
 TENANTS = ("acme", "globex")
@@ -19,6 +22,7 @@ def test_tasks_and_their_children_run_in_the_schema_of_their_tenant(run_service)
     with schema_context("idle"):
         Order.objects.create(pk=1, email="after the rollback")
 
+    subprocess.run([sys.executable, "manage.py", "supervisor", "check"], check=True, timeout=120)
     run_service()
 
     for name in TENANTS:

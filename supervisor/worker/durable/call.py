@@ -74,6 +74,8 @@ class Call:
     """The key that the branch has taken for it beforehand."""
     find_after: float | None = None
     """None if the step has no `find`."""
+    announced = False
+    """Whether its start is stored before its function is called: `find` and follow-ups have to know of a lost call."""
     in_doubt = False
     """Whether an earlier call of its function may have had its effect."""
     only_asks = False

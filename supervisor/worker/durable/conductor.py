@@ -162,7 +162,7 @@ class Conductor:
                 if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
                     self.deliver(call)
                 return call.delivered
-            if call.waits or call.find_after is not None or journal.wanted is not None:
+            if call.waits or call.announced or journal.wanted is not None:
                 return False
             if self.store.draining() or not self.store.holds() or not self.notes.empty:
                 return False

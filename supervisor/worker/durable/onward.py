@@ -69,7 +69,7 @@ class Onward:
             of.waits.pause(call, seconds)
             return False
         # After a death, another branch might get the turn of this call, and so its key. Not if the call is stored.
-        if call.find_after is not None or call.branch is not of.tree.root or call.has_row:
+        if call.announced or call.branch is not of.tree.root or call.has_row:
             of.notes.add(call)
         return True
 

@@ -116,6 +116,7 @@ class WorkerSteps:
             self.refuse(name, str(error))
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, "step", args, function)
+        call.announced = find is not None or (self.run.handler is not None and self.run.handler.when_dead is not None)
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)

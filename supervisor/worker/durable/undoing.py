@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.queries.follow_ups import step_undone
+from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.model.ended import EndedStep
 from supervisor.model.steps import FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
 
@@ -31,7 +32,8 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     ended_id = json.loads(steps.run.job.headers).get(FOLLOWS_HEADER)
     if ended_id is None:  # a test or a person has added this job
         return answer
-    note = step_undone(steps.offers.transactions.schema, ended_id, steps.run.job.id, finished.name, finished.number)
+    schema = steps.offers.transactions.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
+    note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
     if inspect.iscoroutine(answer):
         return _after(answer, steps, f"undone {label}", note)
     with steps.transaction(f"undone {label}") as conn:
