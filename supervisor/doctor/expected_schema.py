@@ -14,6 +14,7 @@ from supervisor.db.statements import scripts
 _TABLE: Final = re.compile(r"create (?:unlogged )?table \{schema\}\.(\w+)\s*(partition of\b)?(.*)", re.DOTALL)
 _WITH: Final = re.compile(r"\)\s*with\s*\(([^()]*)\)$", re.DOTALL)
 _SET: Final = re.compile(r"alter table \{schema\}\.(\w+)\s+set\s*\(([^()]*)\)", re.DOTALL)
+_NEW_KEY: Final = re.compile(r"alter table \{schema\}\.(\w+)\s.*\badd primary key\s*\(([^()]*)\)", re.DOTALL)
 _INDEX: Final = re.compile(r"create (unique )?index (concurrently )?(\w+) on \{schema\}\.(\w+)(.*)", re.DOTALL)
 _KEY_OF_TABLE: Final = re.compile(r"primary key\s*\(([^()]*)\)")
 _KEY_OF_COLUMN: Final = re.compile(r"^\s*(\w+)\s[^,\n]*\bprimary key\b", re.MULTILINE)
@@ -56,6 +57,8 @@ def shipped() -> ExpectedSchema:
                     found.indexes[f"{name}_pkey"] = _key(name, key[1])
             elif later := _SET.fullmatch(statement):
                 found.options[later[1]].update(_pairs(later[2]))
+            elif key := _NEW_KEY.match(statement):
+                found.indexes[f"{key[1]}_pkey"] = _key(key[1], key[2])
             elif index := _INDEX.fullmatch(statement):
                 unique, late, name, on, rest = index.groups()
                 how = "" if on in partitioned else " concurrently"
