@@ -208,11 +208,9 @@ class Settings(Fields):
     def of(self, name: str) -> Self:
         """These settings for the database *name* of the list: with its name and its addresses, and without the list."""
         changes: dict[str, Any] = dict.fromkeys(LISTS) | {"database_name": name}
-        for single, several in zip(SECRETS, LISTS, strict=True):
-            if address := _addresses(getattr(self, several)).get(name):
-                changes[single] = SecretStr(address)
-        if "database_url" not in changes:
-            raise KeyError(name)
+        changes["database_url"] = SecretStr(_addresses(self.databases)[name])
+        if direct := _addresses(self.listen_databases).get(name):
+            changes["listen_database_url"] = SecretStr(direct)
         return self.model_copy(update=changes)
 
     def require_one_database(self) -> None:

@@ -23,6 +23,9 @@ from tests.support.service import ROOT, Service
 VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "database_url": (None, None),  # the test's own, at both ends
     "listen_database_url": (None, None),
+    "databases": (None, None),  # in place of database_url: the tests of a fleet start services with these two
+    "listen_databases": (None, None),
+    "database_name": (None, "eu"),
     "schema_": (None, None),
     "direct_hosts": (None, "127.0.0.1,db.example:6432"),
     "handlers": ("tests.support.handlers", "tests.support.handlers,tests.support.observe_handlers"),
@@ -134,10 +137,10 @@ def test_each_setting_is_read_somewhere() -> None:
         tree = ast.parse(text)
         if "settings" not in path.parts:
             unread -= attributes(tree)
-        elif path.name == "rules.py":  # what it checks is not used by that, but its properties and `_remember` use some
+        elif path.name == "rules.py":  # a check is no use of a setting, but properties, `of` and `_remember` use some
             for node in ast.walk(tree):
                 if isinstance(node, ast.FunctionDef) and (
-                    node.name == "_remember" or "property" in map(ast.unparse, node.decorator_list)
+                    node.name in ("of", "_remember") or "property" in map(ast.unparse, node.decorator_list)
                 ):
                     unread -= attributes(node)
     assert [variable(name) for name in Settings.model_fields if name in unread] == []
