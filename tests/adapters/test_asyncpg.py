@@ -93,7 +93,7 @@ async def test_a_refusal_and_a_conflict_leave_the_transaction_usable(open_async:
 async def test_a_bulk_goes_in_parts_and_whole(
     open_async: Async, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 100_000)
+    monkeypatch.setattr(Adapter, "part_bytes", 20_000)
     async with open_async.asyncpg() as conn:
         answers = await enqueue_many(conn, [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)])
         assert not conn.is_in_transaction()

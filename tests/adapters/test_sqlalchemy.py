@@ -100,7 +100,7 @@ def test_a_refusal_and_a_conflict_leave_the_transaction_usable(engine: Engine, s
 
 
 def test_a_bulk_goes_in_parts_and_whole(engine: Engine, shop: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 100_000)
+    monkeypatch.setattr(Adapter, "part_bytes", 20_000)
     with engine.begin() as conn:
         answers = enqueue_many(conn, [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)])
         assert both(shop) == ([], [])

@@ -543,6 +543,8 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "show",
         "story",
         "logs",
+        "stack",
+        "send",
         "answer",
         "failures",
         "retry",

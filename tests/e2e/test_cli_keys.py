@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor import enqueue, enqueue_many, result_of, signal
+from supervisor import enqueue, enqueue_many, result_of, send, signal
 from supervisor.db.schema.constants import ENCRYPTED
 from supervisor.model.new_job import NewJob
 from supervisor.runtime import encryption, exit_codes
@@ -51,6 +51,7 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
     db.wait_for("select count(*)::int from supervisor.parent where expires_at > now()", 0, 60)
     approval = enqueue(conn, "d.approval", {"name": "q:1"})
     signal(conn, "q:1", {"by": "ann"})
+    send(conn, approval.id, "note", "soon")
     add_schedule(conn, "daily", "t.effect", {"note": "tick"}, cron="0 8 1 1 *")
     cancelled = enqueue(conn, "t.effect", {"note": "again"})
     db.execute("select supervisor.cancel_jobs(kind => 't.effect')")
@@ -60,6 +61,11 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
         [cancelled.id, encryption.seal("1")],
     )
     db.execute("insert into supervisor.run_log values (1, 9, now() + '1 day', 0, 1, 'w', %s)", [encryption.seal("[]")])
+    db.execute(
+        "insert into supervisor.stream_event (job_id, seq, part, stream, what, value) "
+        "values (%s, 1, 1, 'main', 'chunk', %s::json)",
+        [cancelled.id, encryption.seal('"word"')],
+    )
     db.execute("select supervisor.enqueue('t.effect', '{\"note\": \"plain\"}')")
 
     listed = cli("keys", "list", "--json").document
