@@ -24,6 +24,7 @@ from typing import Any
 import pytest
 import uvloop
 
+from supervisor.runtime import secrets
 from tests.support import once, order, proc
 from tests.support.database import Database
 from tests.support.roles import Roles
@@ -102,6 +103,15 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     if report.failed:
         report.sections += [("service log", one.tail(100)) for one in item.stash.get(SERVICES, [])]
     return report
+
+
+@pytest.fixture(autouse=True)
+def _own_passwords() -> Iterator[None]:
+    """A password that a test has used is not hidden in the texts of later tests, where it may be a plain word."""
+    known = set(secrets._known)
+    yield
+    secrets._known.intersection_update(known)
+    secrets._known.update(known)
 
 
 @pytest.fixture(scope="session")

@@ -1,7 +1,6 @@
 """Settings: all problems are reported together, with helpful messages that never show a secret."""
 
 import pickle
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -29,16 +28,12 @@ PASSWORDS = [
 
 
 @pytest.fixture(autouse=True)
-def _clean(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _clean(monkeypatch: pytest.MonkeyPatch) -> None:
     import os
 
     for name in list(os.environ):
         if name.startswith("SUPERVISOR_"):
             monkeypatch.delenv(name)
-    known = set(secrets._known)
-    yield
-    secrets._known.clear()
-    secrets._known.update(known)
 
 
 def problems(**flags: Any) -> list[str]:
