@@ -611,11 +611,12 @@ def test_killed_callers_leave_a_job_exactly_where_they_left_a_row(
     rng = random.Random(49)
     kills, longest_s = 200 if FULL else 40, 0.03
     for number in range(kills):
-        if number % 10 == 9 and business.value("select count(*) from business") < number / 3:
-            longest_s *= 1.5  # a busy machine: let them get further
-        callers.stdin.write(f"{number * 1_000_000} {'sync' if number % 2 else 'async'}\n")
+        first = number * 1_000_000
+        callers.stdin.write(f"{first} {'sync' if number % 2 else 'async'}\n")
         callers.stdin.flush()
         pid = int(callers.stdout.readline())
+        if number % 4 >= 2:  # the others may die in their first transaction
+            business.wait_for("select exists (select from business where id = %s)", True, 30, [first])
         # Not a wait for something to happen: the point of the kill is the fault that is injected.
         threading.Event().wait(rng.uniform(0, longest_s))
         os.kill(pid, signal.SIGKILL)

@@ -36,6 +36,8 @@ def test_the_service_runs_the_tasks_of_the_project(site: Any, db: Database, tmp_
         cwd=tmp_path, env=env, stderr=subprocess.PIPE, text=True,
     )  # fmt: skip
     try:
+        has_worker = "select exists (select from supervisor.session)"
+        wait_until(lambda: db.value(has_worker) or service.poll() is not None, 60, "a worker has started")
         wait_until(lambda: add.get_result(result.id).is_finished or service.poll() is not None, 30, "the task has run")
         result.refresh()
         assert result.return_value == 42

@@ -103,9 +103,10 @@ async def measure(job: Job, text: str) -> None:
 
 @handler("f.fail_late")
 async def fail_late(job: Job, seconds: float) -> None:
-    """Fail, but not if an earlier run was lost."""
+    """Fail, but not if an earlier run was lost. A run that is told to stop first fails too, only sooner."""
     record(job, "start")
-    await asyncio.sleep(seconds)
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.sleep(seconds)
     if job.crashes == 0:
         record(job, "failed")
         raise RuntimeError("as it was told")
