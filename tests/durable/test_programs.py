@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.durable.programs.generate import generate
+from tests.durable.programs.tree import walk
 from tests.support.service import ROOT
 from tests.support.sizes import FULL
 
@@ -35,4 +37,11 @@ def test_programs_find_the_faults_of_release_0_2_0(monkeypatch):
     code, figures, said = run(*words.split())
     assert code == 1, said
     assert figures["wrong"] >= 3, said
-    assert "is an effect too many" in said
+
+    # What goes wrong in branches depends on their race. These have none: they undo a failed step that succeeds later.
+    straight = [1319, 1555, 2178]
+    kinds = {node.kind for number in straight for node in walk(generate(1, number, previous=True).body)}
+    assert kinds <= {"step", "transaction", "sleep", "try", "loop", "if"}, "the generator has changed: choose others"
+    _, figures, said = run("--previous", "--seed=1", "--shrink-s=0", "--only", *map(str, straight))
+    assert figures["wrong"] == len(straight), said
+    assert said.count("is an effect too many") >= len(straight), said
