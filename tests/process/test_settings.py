@@ -23,7 +23,7 @@ from tests.support.service import ROOT, Service
 VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "database_url": (None, None),  # the test's own, at both ends
     "listen_database_url": (None, None),
-    "databases": (None, None),  # in place of database_url: the tests of a fleet start services with these two
+    "databases": (None, None),  # these two cannot be set beside database_url, so they have tests of their own
     "listen_databases": (None, None),
     "database_name": (None, "eu"),
     "schema_": (None, None),
