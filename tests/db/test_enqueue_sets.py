@@ -81,6 +81,47 @@ def test_generated_bulks_make_what_single_calls_make(db: Database) -> None:
             assert made(conn, alike.enqueue_many(conn, payloads)) == singly, case
 
 
+def in_line(conn: Conn) -> list[int]:
+    """The numbers of the jobs, in the order in which each lane gives them out. The enqueue is undone."""
+    assert conn.execute("select count(*) from supervisor.job where run_at > clock_timestamp()").fetchone() == (0,)
+    found = conn.execute("select payload -> 'n' from supervisor.job order by queue, priority, run_at, id").fetchall()
+    conn.rollback()
+    return [n for (n,) in found]
+
+
+@pytest.mark.parametrize("unique", ["none", "all", "some", "few"])
+def test_generated_bulks_take_the_turns_of_single_calls(db: Database, unique: str) -> None:
+    conn, rng = db.connect(autocommit=False), random.Random(2)
+    share = {"none": 0, "all": 1, "some": 0.6, "few": 0.2}[unique]
+    for case in range(8):
+        each = [
+            job.at(
+                fair_key=rng.choice("aaaabbc"),
+                fair_weight=rng.randint(1, 3) if case & 1 else 1,
+                priority=rng.randrange(2) if case & 2 else 0,
+                **({"unique_key": f"k{rng.randrange(40)}"} if rng.random() < share else {}),
+            )
+            for _ in range(60)
+        ]
+        lines = []
+        for singly in (60, 10 if case & 4 else 0):
+            for n in range(singly):
+                each[n].enqueue(conn, n=n)
+            enqueue_many(conn, [each[n].from_payload({"n": n}) for n in range(singly, 60)])
+            lines.append(in_line(conn))
+        assert lines[1] == lines[0], case
+
+
+def test_a_large_bulk_does_not_pass_the_jobs_that_came_just_before_it(db: Database) -> None:
+    conn = db.connect(autocommit=False)
+    jobs = {"like": {"kind": "a", "fair_key": "large"}, "each": {"payload": numbered(5000)}}
+    text = json.dumps(jobs)
+    enqueue(conn, "a", {"n": -1}, fair_key="small")
+    conn.execute("select count(*) from supervisor.enqueue_many(%s)", [text])
+    enqueue(conn, "a", {"n": 5000}, fair_key="large")
+    assert in_line(conn) == list(range(-1, 5001))
+
+
 @pytest.mark.parametrize("declared", [{}, {"queue": "own", "concurrency_limit": 2}, {"ordering_key": "o{account}"}])
 def test_jobs_by_name_that_are_alike_or_nearly_so_make_what_single_calls_make(db: Database, declared: Any) -> None:
     declare(db, {"sets.named": declared})

@@ -245,6 +245,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "step_undone": _WORKER,
     "deal_turns": _WORKER,
     "take_turns": _WORKER,
+    "await_place": _WORKER,
     "turn_places": _WORKER,
     "add_job": (),
     "lacks_alone": _WORKER,

@@ -291,11 +291,11 @@ begin
     v_ids := array(select nextval('{schema}.job_id_seq') from generate_series(1, v_has.jobs));
     v_answers := v_ids;
     if v_has.keyed < v_has.jobs then
-        if v_has.turns then
+        if v_has.turns and v_has.keyed = 0 then  -- else it is not known yet which jobs are added
             select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
               into v_places
               from (select n.queue, n.priority, n.fair_weight,
-                           case when n.run_at <= v_now and not n.gated and n.unique_key is null then n.fair_key end as key
+                           case when n.run_at <= v_now and not n.gated then n.fair_key end as key
                       from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n order by n.ord) n;
             v_places := array(select coalesce(p.at, '-infinity') from unnest(v_places) as p (at));
         end if;
@@ -344,13 +344,6 @@ begin
           where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
          having count(*) > 0;
     end if;
-    if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
-        perform {schema}.take_turns(array_agg(v_ids[n.ord] order by n.ord))
-           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-          where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
-            and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
-         having count(*) > 0;
-    end if;
 
     if v_singly then
         for r in
@@ -366,6 +359,18 @@ begin
                 v_at := v_at || r.run_at;
             end if;
         end loop;
+    end if;
+    if v_places is not null then
+        perform {schema}.await_place(v_places);
+    end if;
+    if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
+        -- add_job has gone by the order of the unique keys, so its due jobs take their turns again. The others have their notes.
+        perform {schema}.take_turns(array_agg(v_answers[n.ord]))
+           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+          where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
+            and (v_answers[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace')
+            and (n.unique_key is null or not v_singly or n.run_at <= v_now)
+         having count(*) > 0;
     end if;
     perform set_config('pg_supervisor.quiet', 'off', true);
     perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))

@@ -7,8 +7,9 @@
 -- Places    A claim takes the jobs of a lane in the order of run_at. So claims need not know of keys. The first job of a key
 --           gets the place of the job that is next in the lane. Each further one comes one gap after the previous one.
 --           So the jobs of each key are equally dense, and the lane takes them in turns. With the weight n the gap is
---           divided by n. No place lies in the future.
--- Gap       10 microseconds. Jobs are neither added nor claimed faster than that.
+--           divided by n.
+-- Gap       10 microseconds. Jobs are not claimed faster than that. Of many jobs that get their places at once, the last
+--           ones may lie in the future. That time has mostly passed when they are written; await_place waits for the rest.
 -- Concurrent producers do not see each other's jobs, and never wait for each other. Their jobs may get equal places.
 -- Later     A job that is due later gets its place then. A note of {turn_gate} causes that; its key is the job's id.
 
@@ -16,7 +17,7 @@
 --
 -- Params   p_queues, p_priorities, p_keys, p_weights: arrays of one length. A job without a key gets no place.
 --          p_not: jobs that are not counted as earlier ones of their keys.
--- Returns  the places, in the same order.
+-- Returns  the places, in the same order. The first one of each key is not in the future.
 -- Index    job_fair once per key; job_lane once per lane, from its published mark.
 create or replace function {schema}.turn_places(
     p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
@@ -29,15 +30,17 @@ declare
     v_priority integer;
     v_next     timestamptz;  -- the place of the job that is next in the lane
     v_place    timestamptz;
+    v_not      constant jsonb := jsonb_object(p_not::text[], p_not::text[]);  -- an array would be searched from its start
     v_step     interval;
     v_turn     integer;
     r          record;
 begin
     for r in
-        select n.queue, n.priority, n.key, n.weight, array(select unnest(array_agg(n.turn)) order by 1) as turns
+        select n.queue, n.priority, n.key, array(select unnest(array_agg(n.turn)) order by 1) as turns,
+               min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
           from unnest(p_queues, p_priorities, p_keys, p_weights) with ordinality as n (queue, priority, key, weight, turn)
          where n.key is not null
-         group by n.queue, n.priority, n.key, n.weight
+         group by n.queue, n.priority, n.key
          order by n.queue, n.priority
     loop
         if (v_queue, v_priority) is distinct from (r.queue, r.priority) then
@@ -49,48 +52,78 @@ begin
              cross join lateral (
                    select j.run_at from {schema}.job j
                     where j.queue = v_queue and j.priority = v_priority and j.lease is null and j.run_at between mark.at and v_now
-                      and j.id <> all (p_not)
+                      and not v_not ? j.id::text
                     order by j.run_at, j.id + 0 limit 1) j;
         end if;
-        v_step := make_interval(secs => 0.00001 / coalesce(r.weight, 1));
+        v_step := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
         select j.run_at + v_step into v_place from {schema}.job j
-         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and j.id <> all (p_not)
+         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and not v_not ? j.id::text
          order by j.run_at desc limit 1;
-        v_place := least(greatest(v_place, coalesce(v_next, v_now)), v_now - (cardinality(r.turns) - 1) * v_step);
+        v_place := least(greatest(v_place, coalesce(v_next, v_now)), v_now) - v_step;
         foreach v_turn in array r.turns loop
+            v_place := v_place + case when r.weights_differ then make_interval(secs => 0.00001 / coalesce(p_weights[v_turn], 1))
+                                      else v_step end;
             v_places[v_turn] := v_place;
-            v_place := v_place + v_step;
         end loop;
     end loop;
     return v_places;
 end
 $fn$;
 
--- take_turns: give due jobs with a fair_key their places. Jobs that are due later get a note for
--- that time. Internal.
+-- await_place: return when none of the places lies in the future. Internal.
+--
+-- Until then the next job of a key would not find the last one, and would be put before it.
+create or replace function {schema}.await_place(p_places timestamptz[]) returns void
+language plpgsql as $fn$
+begin
+    -- The limit is for a clock that has been set back.
+    perform pg_sleep(least(extract(epoch from max(p.at) - clock_timestamp()), count(*) * 0.00001))
+       from unnest(p_places) as p (at)
+     having max(p.at) > clock_timestamp();
+end
+$fn$;
+
+-- take_turns: give due jobs with a fair_key their places, in the order of their ids. Where they stand now does not count.
+-- Jobs that are due later get a note for that time. Internal.
 --
 -- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
 create or replace function {schema}.take_turns(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now timestamptz := clock_timestamp();
-    r     record;
+    v_now        timestamptz := clock_timestamp();
+    v_ids        bigint[];
+    v_queues     text[];
+    v_priorities integer[];
+    v_keys       text[];
+    v_weights    integer[];
+    v_places     timestamptz[];
+    r            record;
 begin
     for r in
         select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
          where j.id = any (p_ids) and j.fair_key is not null and j.lease is null and j.run_at < {schema}.parked_at()
+         order by j.id
            for update skip locked
     loop
         if r.run_at > v_now then
             insert into {schema}.gate_note (at, gate, key) values (r.run_at, {turn_gate}, r.id);
             perform {schema}.tell_gates(r.run_at);
         else
-            update {schema}.job j
-               set run_at = ({schema}.turn_places(array[r.queue], array[r.priority::integer], array[r.fair_key],
-                                                  array[r.fair_weight::integer], array[r.id]))[1]
-             where j.id = r.id;
+            v_ids := array_append(v_ids, r.id);
+            v_queues := array_append(v_queues, r.queue);
+            v_priorities := array_append(v_priorities, r.priority::integer);
+            v_keys := array_append(v_keys, r.fair_key);
+            v_weights := array_append(v_weights, r.fair_weight::integer);
         end if;
     end loop;
+    if v_ids is null then
+        return;
+    end if;
+    v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids);
+    update {schema}.job j set run_at = p.at from unnest(v_ids, v_places) as p (id, at) where j.id = p.id;
+    if cardinality(v_ids) > 1 then
+        perform {schema}.await_place(v_places);
+    end if;
 end
 $fn$;
 
