@@ -247,10 +247,13 @@ def _plain(value: Any) -> str:
 
 
 def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:
-    return _encode(fields)
+    try:
+        return _encode(fields)
+    except ValueError:  # JSON has no NaN and no Infinity, so they become texts
+        return _encode(json.loads(json.dumps(fields, default=_plain), parse_constant=str))
 
 
-_encode = json.JSONEncoder(default=_plain, ensure_ascii=False).encode
+_encode = json.JSONEncoder(default=_plain, ensure_ascii=False, allow_nan=False).encode
 _lines: LogWriter | None = None
 _least = logging.INFO
 _renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_json
@@ -302,8 +305,8 @@ def _render(fields: MutableMapping[str, Any]) -> str:
         if "event" not in fields:
             del clean["event"]
         if not _harmless(clean):
-            clean = {key: _clean(key, value) for key, value in clean.items()}
-            fields = {key: clean[key] for key in fields}
+            clean = {_name(key): _clean(key, value) for key, value in clean.items()}
+            fields = {key: clean[key] for key in map(_name, fields)}
         if _keep is not None and (owner := _bound.get()[1]) is not None:
             _keep(owner, fields)
         line = _renderer(None, "", clean)
@@ -332,7 +335,12 @@ def _harmless(fields: Mapping[str, Any]) -> bool:
     if not _SCALARS.issuperset(map(type, fields.values())) or not SECRET_KEYWORDS.isdisjoint(fields):
         return False
     texts = "\n".join([value for value in fields.values() if type(value) is str])
-    return len(texts) <= MAX_TEXT and not may_hold_password(texts)
+    return len(texts) <= MAX_TEXT and not may_hold_password(texts) and "".join(map(str, fields)).isidentifier()
+
+
+def _name(key: object) -> str:
+    """The name of a field, without passwords. Plain words stay, even if a password is the same: programs read them."""
+    return name if (name := str(key)).isidentifier() else mask(name)
 
 
 def _clean(key: str, value: Any, depth: int = 0) -> Any:
@@ -341,7 +349,7 @@ def _clean(key: str, value: Any, depth: int = 0) -> Any:
     if value is None or isinstance(value, (bool, int, float)):
         return value
     if isinstance(value, Mapping) and depth < 4:
-        return {str(k): _clean(str(k), v, depth + 1) for k, v in value.items()}
+        return {mask(str(k)): _clean(str(k), v, depth + 1) for k, v in value.items()}
     if isinstance(value, (list, tuple)) and depth < 4:
         return [_clean("", item, depth + 1) for item in value]
     try:

@@ -155,6 +155,23 @@ def test_no_password_in_fields_tracebacks_or_nested_values(pipe: Pipe) -> None:
     assert "Traceback" in text
 
 
+def test_no_password_in_the_name_of_a_field_or_in_a_key(pipe: Pipe) -> None:
+    log.configure("json", stream=pipe.stream)
+    log.get_logger("x").info("a", up={"pg://u:hush@h": True})
+    logging.getLogger("x").info("b", extra={"pg://u:hush@h": True})
+    [first, second] = pipe.records()
+    assert first["up"] == {"pg://u:***@h": True}
+    assert second["pg://u:***@h"] is True
+
+
+def test_numbers_that_json_lacks_become_texts(pipe: Pipe) -> None:
+    log.configure("json", stream=pipe.stream)
+    log.get_logger("x").info("a", mean=float("nan"))
+    log.get_logger("x").info("b", bounds=[float("-inf"), 1.5])
+    [first, second] = pipe.records()
+    assert (first["mean"], second["bounds"]) == ("NaN", ["-Infinity", 1.5])
+
+
 def test_values_that_cannot_be_written_do_not_raise(pipe: Pipe) -> None:
     class Broken:
         def __str__(self) -> str:
