@@ -162,6 +162,73 @@ async def test_a_handler_cannot_commit_early_or_with_an_open_savepoint(db: Datab
         assert db.statuses() == {"running": 1}
 
 
+@pytest.mark.parametrize("end", ["commit", "ROLLBACK", "select 1; rollback and chain", "abort; begin"])
+async def test_a_statement_that_would_end_the_transaction_is_not_sent(db: Database, end: str) -> None:
+    db.execute("create table written (n int)")
+    async with of_one(db) as pools:
+        with pools.sync_connection(math.inf, lambda _: None) as sync:
+            sync.execute("insert into written values (1); savepoint a; rollback to a")
+            with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
+                sync.execute(end.encode())
+        async with pools.connection() as lent:
+            await lent.execute("insert into written values (2)")
+            with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
+                await lent.cursor().execute(end.encode())
+            assert db.rows("select n from written") == [(1,)]
+    assert db.rows("select n from written order by n") == [(1,), (2,)]
+
+
+async def test_a_rollback_by_a_cursor_of_another_class_does_not_leave_the_job_done(db: Database) -> None:
+    async with of_one(db) as pools:
+        holder, [job] = claimed(db, 1)
+        async with pools.connection() as lent:
+            await psycopg.AsyncClientCursor(lent).execute("rollback")
+            with pytest.raises(psycopg.ProgrammingError, match="has ended the transaction"):
+                await lent.execute("insert into written values (1)")
+            with pytest.raises(psycopg.ProgrammingError, match="has ended the transaction"):
+                await send_last(lent, db.schema, ending(holder, job))
+        assert db.statuses() == {"running": 1}
+
+
+async def test_a_connection_sends_nothing_after_its_block(db: Database) -> None:
+    write, refusal = "insert into written values (1)", "after the end of its block"
+    async with of_one(db) as pools:
+        holder, [job] = claimed(db, 1)
+        async with pools.connection() as old:
+            cursor = await old.execute("select pg_backend_pid()")
+            ends = send_last(old, db.schema, ending(holder, job))
+            done, late = await asyncio.gather(ends, old.execute(write), return_exceptions=True)
+            assert (done, refusal in str(late)) == (True, True)
+        with pytest.raises(psycopg.ProgrammingError, match=refusal):
+            await old.execute(write)
+        async with pools.connection() as lent:
+            await old.close()
+            assert await cursor.fetchone() == (lent.info.backend_pid,)
+            with pytest.raises(psycopg.ProgrammingError, match=refusal):
+                await cursor.execute(write)
+        with pools.sync_connection(math.inf, lambda _: None) as old_sync:
+            pass
+        with pools.sync_connection(math.inf, lambda _: None) as sync:
+            old_sync.close()
+            with pytest.raises(psycopg.ProgrammingError, match=refusal):
+                old_sync.execute(write)
+            assert sync.execute("select count(*) from written").fetchone() == (0,)
+
+
+async def test_temporary_tables_and_held_cursors_end_with_the_loan(db: Database) -> None:
+    make = "create temp table own (n int); declare held cursor with hold for select * from own"
+    async with of_one(db) as pools:
+        sessions = set()
+        for _ in range(2):
+            async with pools.connection() as lent:
+                await lent.execute(make)
+                sessions.add(lent.info.backend_pid)
+            with pools.sync_connection(math.inf, lambda _: None) as sync:
+                sync.execute(make)
+                sessions.add(sync.info.backend_pid)
+        assert len(sessions) == 2
+
+
 @pytest.mark.parametrize("ahead", [True, False])
 async def test_a_waiter_that_is_cancelled_as_its_turn_comes_loses_no_connection(db: Database, ahead: bool) -> None:
     async with of_one(db) as pools:

@@ -37,6 +37,8 @@ from supervisor.runtime.log_throttle import LogThrottle
 
 _NEXT_S: Final = 0.02
 
+_Taken = tuple[AsyncLentConnection, AsyncLentConnection]  # the pool's object, and the handler's
+
 
 class _OnceASecond(logging.Filter):
     """Logs each message about these pools at most once a second. Each connection reports every failed try."""
@@ -66,13 +68,13 @@ class _Loan:
 
     __slots__ = ("_conn", "_pool", "_take")
 
-    def __init__(self, take: Callable[[], Awaitable[AsyncLentConnection]], pool: AsyncPool) -> None:
+    def __init__(self, take: Callable[[], Awaitable[_Taken]], pool: AsyncPool) -> None:
         self._take = take
         self._pool = pool
 
     async def __aenter__(self) -> AsyncLentConnection:
-        self._conn = await self._take()
-        return self._conn
+        self._conn, lent = await self._take()
+        return lent
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         try:
@@ -105,14 +107,13 @@ class HandlerPools:
         """Lend a connection to an async handler."""
         return _Loan(self._take, self._async)
 
-    async def _take(self) -> AsyncLentConnection:
+    async def _take(self) -> _Taken:
         """Return the first connection that works. After an outage all older connections are broken."""
         until = time.monotonic() + self._timeout_s
         while True:
             conn = await self._async.take(until)
             try:
-                await conn.begin_loan(self._patience_s)
-                return conn
+                return conn, await conn.begin_loan(self._patience_s)
             except BaseException as error:
                 conn.pgconn.finish()
                 self._async.give_back(conn)
@@ -144,9 +145,9 @@ class HandlerPools:
             conn = pool.getconn(_left(until))
             try:
                 lent(conn)
-                if _has_begun(conn):
+                if (of_handler := _begun(conn)) is not None:
                     try:
-                        yield conn
+                        yield of_handler
                     except BaseException as error:
                         conn.end_loan(commit=False)
                         if not is_rollback(error):
@@ -204,11 +205,10 @@ def _left(until: float) -> float:
     return left
 
 
-def _has_begun(conn: LentConnection) -> bool:
-    """Begin a loan. False if an outage has broken *conn*, as it may have broken others of the pool."""
+def _begun(conn: LentConnection) -> LentConnection | None:
+    """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
-        conn.begin_loan()
+        return conn.begin_loan()
     except (psycopg.Error, DatabaseUnavailable):
         conn.close()
-        return False
-    return True
+        return None

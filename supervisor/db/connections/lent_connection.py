@@ -5,9 +5,10 @@
 
 If another handler waits for the connection, the start of its loan may travel with the commit.
 
-Always true: a loan begins with the settings, the role, the adapters and the form of rows of a new connection. Behind a
-pooler the session is not that of the connection, so its settings stay. While the loan lasts, `commit()` and
-`rollback()` are refused, as in a transaction block of the driver.
+Always true: a loan begins with the settings, the role, the adapters and the form of rows of a new connection, without
+temporary tables and cursors. Behind a pooler the session is not that of the connection, so what it has stays.
+While the loan lasts, `commit()` and `rollback()` are refused, as in a transaction block of the driver, and so are
+these statements. Each handler gets an object of its own for the connection, which sends nothing after its loan.
 
 Elsewhere: the pools (handler_pools.py); the last statements (worker/transactions.py).
 """
@@ -15,7 +16,7 @@ Elsewhere: the pools (handler_pools.py); the last statements (worker/transaction
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
@@ -24,6 +25,8 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute, fetch_many, send
 from psycopg.rows import tuple_row
 
+from supervisor.adapters.step_writes import checking
+from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.connections.link import KNOWN_LIMITS, reset_of, set_up, set_up_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
@@ -34,7 +37,21 @@ _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _FAILED: Final = pq.ExecStatus.FATAL_ERROR
 _IDLE: Final = pq.TransactionStatus.IDLE
 
+_HOW_IT_ENDS: Final = "the end of its block commits, and an error or psycopg.Rollback() rolls back"
+
 _log = logging.getLogger("psycopg")
+
+
+def _refuse_end(conn: Any, statement: Any, _: object) -> None:
+    if ends_transaction(text_of(statement, conn)):
+        raise psycopg.ProgrammingError(
+            f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
+            f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
+        )
+
+
+_CURSOR: Final = checking(psycopg.Cursor, _refuse_end)
+_ASYNC_CURSOR: Final = checking(psycopg.AsyncCursor, _refuse_end)
 
 
 class _Loans:
@@ -45,6 +62,8 @@ class _Loans:
     prepare_threshold: Any
     _adapters: Any
     _on_loan = False
+    _own = 0  # the id of the pool's object, from the first loan on
+    _borrower = 0  # the id of the handler's object, while that may send
     _opening = _BEGIN.encode()
     _threshold: int | None = None
     is_wanted: Callable[[], bool] = bool
@@ -58,10 +77,37 @@ class _Loans:
         # A transaction of its own: a rollback of the handler must not bring the old settings back.
         self._opening = f"begin; {reset_of(name for (name,) in limits)}; commit; {_BEGIN}".encode()
 
-    def _lend(self) -> None:
+    def _lend(self) -> Self:
+        """Return the object for the handler. It shares all attributes with this one."""
         self._adapters = None  # the driver copies its global ones at the next use
         self.prepare_threshold = self._threshold
         self._on_loan, self.begun_ahead = True, False
+        lent = object.__new__(type(self))
+        lent.__dict__ = self.__dict__
+        self._own, self._borrower = id(self), id(lent)
+        return lent
+
+    @property
+    def _is_returned(self) -> bool:
+        """Whether this is the object of a handler whose loan is over."""
+        return self._own not in (0, id(self)) and self._borrower != id(self)
+
+    def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
+        """Run *gen* as the driver does, unless it would be outside of the transaction. All that is sent passes here."""
+        if self._is_returned:
+            raise psycopg.ProgrammingError(
+                "the connection of a job's transaction was used after the end of its block, and nothing was sent: "
+                "other jobs use it now. Move the statement into the block, or open a connection of your own"
+            )
+        if self._on_loan and self.pgconn.transaction_status == _IDLE:  # by a cursor of the handler's own class
+            raise psycopg.ProgrammingError(
+                f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
+            )
+        return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
+
+    def __del__(self, *args: Any, **kwargs: Any) -> None:
+        if self._own in (0, id(self)):  # the driver warns of a connection that is left open
+            super().__del__()  # type: ignore[misc]
 
     def _beginning(self) -> PQGen[None]:
         self.pgconn.send_query(self._opening)
@@ -74,9 +120,8 @@ class _Loans:
         session = self.pgconn
         if session.pipeline_status or getattr(self, "_num_transactions", 0):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
-        if last.parameters:
-            return self._with_parameters(last, parameters)
-        return self._in_one_text(last.text)
+        self._borrower = 0  # a task of the handler that waits for the lock would send in the next loan
+        yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text)
 
     def _in_one_text(self, last: bytes) -> PQGen[None]:
         # Behind a pooler, other clients must get the session between two transactions.
@@ -95,9 +140,8 @@ class _Loans:
         if not _HAS_PIPELINE or session.transaction_status != pq.TransactionStatus.INTRANS:
             session.send_query_params(last.text, values)
             self._raise_first((yield from execute(session)))
-            if session.transaction_status != _IDLE:  # else the handler has sent COMMIT itself
-                session.send_query(b"commit")
-                self._raise_first((yield from execute(session)))
+            session.send_query(b"commit")
+            self._raise_first((yield from execute(session)))
             return
         # It is not prepared: the driver removes all prepared statements after a rollback.
         session.enter_pipeline_mode()
@@ -120,14 +164,11 @@ class _Loans:
                 raise error_from_result(result, encoding="utf-8" if closed else self.info.encoding)
 
     def _check_not_lent(self, what: str) -> None:
-        if self._on_loan:
-            raise psycopg.ProgrammingError(
-                f"Explicit {what}() forbidden in the transaction of a job: the end of its block commits, and an error "
-                "or psycopg.Rollback() rolls back"
-            )
+        if self._on_loan and not self._is_returned:
+            raise psycopg.ProgrammingError(f"Explicit {what}() forbidden in the transaction of a job: {_HOW_IT_ENDS}")
 
     def _needs_end(self) -> bool:
-        self._on_loan = False
+        self._on_loan, self._borrower = False, 0
         return not self.is_reusable and self.pgconn.status == pq.ConnStatus.OK
 
     @property
@@ -148,8 +189,10 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
-    async def begin_loan(self, patience_s: float) -> None:
-        """Begin the transaction of a handler. If this is cancelled, or takes longer than *patience_s*, it hangs up.
+    async def begin_loan(self, patience_s: float) -> Self:
+        """Begin the transaction of a handler, and return the handler's object.
+
+        If this is cancelled, or takes longer than *patience_s*, it hangs up.
 
         Raises:
             psycopg.Error, DatabaseUnavailable: The connection is of no use any more.
@@ -161,8 +204,8 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
                     await wait_or_close(self, self._beginning())
             finally:
                 limit.cancel()
-        self.row_factory, self.cursor_factory = tuple_row, psycopg.AsyncCursor
-        self._lend()
+        self.row_factory, self.cursor_factory = tuple_row, _ASYNC_CURSOR
+        return self._lend()
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
@@ -191,6 +234,11 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         self._check_not_lent("rollback")
         await AsyncConnection.rollback(self)
 
+    async def close(self) -> None:
+        """Close it, unless a handler calls this after its loan."""
+        if not self._is_returned:
+            await super().close()
+
 
 class LentConnection(_Loans, ServerConnection):
     """The sync form of `AsyncLentConnection`."""
@@ -204,12 +252,12 @@ class LentConnection(_Loans, ServerConnection):
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 
-    def begin_loan(self) -> None:
-        """Begin the transaction of a handler. Another thread may hang up meanwhile."""
+    def begin_loan(self) -> Self:
+        """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
         with self.lock:
             self.wait(self._beginning())
-        self.row_factory, self.cursor_factory = tuple_row, psycopg.Cursor
-        self._lend()
+        self.row_factory, self.cursor_factory = tuple_row, _CURSOR
+        return self._lend()
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails."""
@@ -237,6 +285,11 @@ class LentConnection(_Loans, ServerConnection):
         """Roll back, unless a handler calls this."""
         self._check_not_lent("rollback")
         Connection.rollback(self)
+
+    def close(self) -> None:
+        """Close it, unless a handler calls this after its loan."""
+        if not self._is_returned:
+            super().close()
 
 
 def _accepts_writes(of_opening: list[pq.abc.PGresult]) -> bool:

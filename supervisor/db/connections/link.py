@@ -243,12 +243,12 @@ async def check_writable(conn: AsyncConnection) -> None:
 
 
 def reset_of(limits: Iterable[str]) -> str:
-    """The statements that undo what a handler has set in a session. *limits* is the answer to KNOWN_LIMITS.
+    """The statements that undo what a handler has left in a session. *limits* is the answer to KNOWN_LIMITS.
 
     `reset all` leaves the role alone, and also undoes our own limits.
     """
     ours = [f"set {name} = '{_HANDLER_LIMITS[name]}'" for name in limits]
-    return "; ".join(["reset session authorization", "reset role", "reset all", *ours])
+    return "; ".join(["reset session authorization", "reset role", "reset all", "close all", "discard temp", *ours])
 
 
 class Link:
