@@ -191,6 +191,36 @@ def test_a_cancelled_step_is_taken_back_even_if_its_thread_finishes_it(stage):
     assert text(stage) == "whole"
 
 
+def test_a_cancelled_step_shows_its_text_again_when_a_retry_takes_its_value(stage):
+    async def run(job: Job) -> None:
+        begun, go_on, loop = asyncio.Event(), threading.Event(), asyncio.get_running_loop()
+
+        def finishes():
+            say(job, "who")
+            job.stream("other").write("aside")
+            loop.call_soon_threadsafe(begun.set)
+            go_on.wait()
+            say(job, "le")
+
+        async def fails_once():
+            if job.attempt == 1:
+                await begun.wait()
+                raise ValueError
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.step("finishes", finishes))
+                group.create_task(job.step("fails", fails_once))
+        finally:
+            go_on.set()
+
+    screen = Screen(stage.conn, stage.start(run).id)
+    assert screen.read() == ""
+    stage.finish()
+    assert (stage.status, screen.read(), text(stage), text(stage, "other")) == ("done", "whole", "whole", "aside")
+    assert isinstance(screen.events[-2], PartKept)
+
+
 def test_a_task_that_a_failed_try_has_left_behind_cannot_write_into_the_next(stage):
     async def run(job: Job) -> list[str]:
         left, second = [], asyncio.Event()

@@ -342,6 +342,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "end_part": _WORKER,
     "close_parts": _WORKER,
     "take_back_step": _WORKER,
+    "restore_step": _WORKER,
     "write_streams": _WORKER,
     "detach_streams": _WORKER,
     "take_back_all": (),

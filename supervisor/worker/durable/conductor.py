@@ -478,6 +478,8 @@ class Conductor:
         """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
         ended = [call for call in ended if call.cancelled_at is None]
         for call in ended:
+            if (step := call.step) is not None and step.seen == CANCELLED and step.state == "done" and not call.waits:
+                self.notes.opened_streams().restore(call)
             self.journal.see(call)
             self.notes.add(call)
         self.pending.fresh += ended

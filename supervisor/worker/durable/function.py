@@ -32,7 +32,7 @@ from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.branches import here
-from supervisor.worker.durable.call import CANCELLED, Call, Procedure, Unsure
+from supervisor.worker.durable.call import Call, Procedure, Unsure
 from supervisor.worker.durable.losses import first_loss
 from supervisor.worker.durable.rest import awaits_thread
 from supervisor.worker.durable.streams import trying
@@ -139,7 +139,7 @@ class StepFunction:
     def returned(self, value: object, began: float) -> Any:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - began
-        self.try_ended(returned=call.stored.seen != CANCELLED)  # the handler has gone on without it
+        self.try_ended(returned=True)
         try:
             if (text := self.form.as_it_is(value)) is None:
                 try:

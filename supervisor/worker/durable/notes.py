@@ -6,15 +6,18 @@ Elsewhere: when that is sent (conductor.py); sending it (store.py).
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+import threading
+from typing import TYPE_CHECKING, Final
 
 from supervisor.db.queries.steps import StepNote
+from supervisor.worker.durable.streams import Streams
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
     from supervisor.worker.durable.store import Store
-    from supervisor.worker.durable.streams import Streams
     from supervisor.worker.run import Run
+
+_OPENING: Final = threading.Lock()
 
 
 class Notes:
@@ -36,6 +39,12 @@ class Notes:
     def empty(self) -> bool:
         """Whether all is stored."""
         return not self._calls
+
+    def opened_streams(self) -> Streams:
+        """The streams of the run. Any thread may be the first to ask."""
+        with _OPENING:
+            streams = self.streams = self.streams or Streams(self._run, self._store)
+        return streams
 
     def add(self, call: Call) -> None:
         """Store *call* with the next `flush`. One that only orders events can wait until a step follows from it."""

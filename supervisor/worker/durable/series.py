@@ -74,7 +74,7 @@ class WorkerSeries:
 
     async def take_back(self, name: str, number: int) -> None:
         """Take back what a stored step has written to streams."""
-        streams = self._steps.streams
+        streams = self._steps.conductor.notes.opened_streams()
         streams.withdraw(name, number)
         try:
             await streams.flush()

@@ -53,7 +53,7 @@ from supervisor.worker.durable.function import Invocation, StepFunction
 from supervisor.worker.durable.items import digest_of_item
 from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs
 from supervisor.worker.durable.series import WorkerSeries, asking
-from supervisor.worker.durable.streams import StreamPart, Streams
+from supervisor.worker.durable.streams import StreamPart
 from supervisor.worker.durable.transaction import WorkerStepTransaction
 from supervisor.worker.durable.unawaited import Unawaited
 from supervisor.worker.step_calls import StepCalls
@@ -68,7 +68,6 @@ _LOOK_S: Final = 0.002
 _BREATH: Final = 200
 """A run that only reads its steps lets other jobs use the event loop after so many."""
 
-_making: Final = threading.Lock()
 
 log = get_logger("worker")
 
@@ -209,15 +208,7 @@ class WorkerSteps:
             remedy = "call job.stream() in the function of a job.step, so that it is known what a later run repeats"
             self.refuse(f"stream {str(name)[:100]}", remedy)
         self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
-        return self.streams.writer(call, name)
-
-    @property
-    def streams(self) -> Streams:
-        """The streams of the run. Any thread may be the first to ask."""
-        notes = self.conductor.notes
-        with _making:
-            streams = notes.streams = notes.streams or Streams(self.run, self.offers.steps, self.refuse)
-        return streams
+        return self.conductor.notes.opened_streams().writer(call, name, self.refuse)
 
     def series(self, *, for_parent: bool) -> WorkerSeries:
         """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""

@@ -2,6 +2,7 @@
 
     write --> waiting changes --soon, and before any step is stored--> the database
     the try returns --its step is stored--> its parts are kept        it raises --> they are taken back
+    the try was cancelled, and its thread returns --> they are set aside, for a later run that takes the step's value
 
 Always true: changes are stored in their order. A try that has ended writes nothing more, so a thread that it has left
 behind cannot mix its chunks into those of the next try.
@@ -23,6 +24,7 @@ from supervisor.db.queries.streams import StreamChange
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.model.payload import encode_value
 from supervisor.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
+from supervisor.worker.durable.call import CANCELLED
 
 if TYPE_CHECKING:
     from supervisor.worker.durable.call import Call
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
 
 trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
 """The `Call.this_try` of the try that the caller was started in."""
+
+Refuse = Callable[[str, str], NoReturn]
+"""Halts the run, and raises InvalidStep for a step and a reason."""
 
 _MOST: Final = 2000
 _MOST_CHARS: Final = 4 * 1024 * 1024
@@ -42,8 +47,9 @@ _ENDED: Final = "this try of step {!r} has ended: wait in its function for the t
 class StreamPart:
     """What one try of a step writes to one stream. See `StreamWriter` in model/streams.py."""
 
-    def __init__(self, streams: Streams, call: Call, first: StreamChange) -> None:
+    def __init__(self, streams: Streams, call: Call, first: StreamChange, refuse: Refuse) -> None:
         self.call = call
+        self.refuse = refuse
         self.next = first
         """Its next chunk, without the value."""
         self.size = 0
@@ -55,16 +61,11 @@ class StreamPart:
 
 
 class Streams:
-    """The streams of one run. Any thread may use it; only `flush` is for the event loop.
+    """The streams of one run. Any thread may use it; only `flush` is for the event loop."""
 
-    Args:
-        refuse: Halts the run, and raises InvalidStep for a step and a reason.
-    """
-
-    def __init__(self, run: Run, store: Store, refuse: Callable[[str, str], NoReturn]) -> None:
+    def __init__(self, run: Run, store: Store) -> None:
         self._run = run
         self._store = store
-        self._refuse = refuse
         self._lock = threading.Lock()
         self._parts = 0
         self._open: dict[Call, dict[str, StreamPart]] = {}
@@ -75,7 +76,7 @@ class Streams:
         self._follows = False
         self._following: asyncio.Task[None] | None = None
 
-    def writer(self, call: Call, name: str) -> StreamPart:
+    def writer(self, call: Call, name: str, refuse: Refuse) -> StreamPart:
         """The part that the caller's try of *call* writes to the stream *name*."""
         with self._lock:
             if call.this_try is None or call.this_try is not trying.get():
@@ -84,7 +85,7 @@ class Streams:
             if name not in parts:
                 self._parts += 1
                 first = StreamChange("chunks", self._parts, name, call.stored.name, call.stored.number)
-                parts[name] = StreamPart(self, call, first)
+                parts[name] = StreamPart(self, call, first, refuse)
             return parts[name]
 
     def write(self, part: StreamPart, chunk: object) -> None:
@@ -92,16 +93,14 @@ class Streams:
         try:
             text = encode_value(chunk, field="a chunk", max_bytes=MAX_CHUNK_BYTES, nul=True)
         except InvalidJob as error:
-            self._refuse(part.call.label, f"{error.field} {error.reason}")
+            part.refuse(part.call.label, f"{error.field} {error.reason}")
         with self._lock:
             parts = self._open.get(part.call, {}).values()
             if part not in parts:
                 raise RuntimeError(_ENDED.format(part.call.label))
             part.size += len(text) if text.isascii() else len(text.encode())
             if sum(one.size for one in parts) > MAX_TRY_BYTES:
-                self._refuse(
-                    part.call.label, f"it writes more than {MAX_TRY_BYTES} bytes to streams: use several steps"
-                )
+                part.refuse(part.call.label, f"it writes more than {MAX_TRY_BYTES} bytes to streams: use several steps")
             self._add(part.next._replace(value=text))
             part.next = part.next._replace(before=part.next.before + 1)
 
@@ -109,10 +108,12 @@ class Streams:
         """The function of *call* has *returned*, or has raised."""
         with self._lock:
             parts = [part for part in self._open.pop(call, {}).values() if part.size]
-            if returned and parts:
-                self._returned[call] = parts
-            elif parts:
+            if not returned:
                 self._end(parts, "taken_back")
+            elif call.stored.seen == CANCELLED:  # the handler has gone on without it
+                self._end(parts, "set_aside")
+            elif parts:
+                self._returned[call] = parts
 
     def stored(self, done: Iterable[Call]) -> None:
         """The steps of these calls are stored as done."""
@@ -124,6 +125,11 @@ class Streams:
         """Take back what a stored step has written, in whichever run."""
         with self._lock:
             self._add(StreamChange("withdrawn", None, None, name, number))
+
+    def restore(self, call: Call) -> None:
+        """Keep what the step of *call* has set aside in an earlier run."""
+        with self._lock:
+            self._add(StreamChange("restored", None, None, call.stored.name, call.stored.number))
 
     def _end(self, parts: Iterable[StreamPart], what: str) -> None:
         for part in parts:

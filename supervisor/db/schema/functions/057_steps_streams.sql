@@ -1,7 +1,8 @@
 -- Streams: what the steps of a job write for clients that read along.
 --
 --   a try of a step writes --> an open part --the step is stored as done--> kept --the step is forgotten--.
---                                   '--the try fails, or its run ends--> taken back <---------------------'
+--                                   |--the try fails, or its run ends--> taken back <---------------------'
+--                                   '--a cancelled try returns--> set aside --a later run takes its value--> kept
 --
 -- What must hold   Every writer has locked the row of the job. So events commit in the order of their offsets, and a
 --                  reader that has seen one has missed none before it.
@@ -9,6 +10,7 @@
 --                  No part is open after its run (close_parts). So an open part whose step is done is of the try that
 --                  has succeeded.
 --                  The chunks of a part are deleted when it is taken back. The event that says so has a later offset.
+--                  To readers, a part that is set aside is taken back. Its chunks wait at negative offsets.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- last_offset: the offset of the latest event of a stream; 0 if it has none. Internal.
@@ -32,10 +34,16 @@ $fn$;
 
 -- end_part: keep a part, or take it back. Internal.
 --
--- Params   p_state: kept or taken_back.
+-- Params   p_state: kept, taken_back or set_aside.
 create or replace function {schema}.end_part(p_part {schema}.stream_part, p_state text) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
+    if p_state = 'set_aside' then
+        insert into {schema}.stream_event (job_id, stream, seq, part, what, value)
+        select e.job_id, e.stream, -e.seq, e.part, e.what, e.value from {schema}.stream_event e
+         where e.job_id = p_part.job_id and e.stream = p_part.stream and e.seq >= p_part.part and e.part = p_part.part;
+        p_state := 'taken_back';
+    end if;
     update {schema}.stream_part p set state = p_state
      where p.job_id = p_part.job_id and p.claims = p_part.claims and p.nth = p_part.nth;
     insert into {schema}.stream_event (job_id, stream, seq, part, what)
@@ -74,6 +82,37 @@ language plpgsql {pinned_scans} as $fn$
 begin
     perform {schema}.end_part(p, 'taken_back') from {schema}.stream_part p
      where p.job_id = p_id and p.step_name = p_name collate "C" and p.step_number = p_number and p.state = 'kept';
+    delete from {schema}.stream_event e using {schema}.stream_part p
+     where p.job_id = p_id and p.step_name = p_name collate "C" and p.step_number = p_number
+       and e.job_id = p_id and e.stream = p.stream and e.seq < 0 and e.part = p.part;
+end
+$fn$;
+
+-- restore_step: write again, and keep, what the latest try of a step has set aside. Internal.
+--
+-- Index    stream_part_step.
+create or replace function {schema}.restore_step(p_id bigint, p_name text, p_number integer) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_part {schema}.stream_part;
+    v_last bigint;
+begin
+    for v_part in
+        select p.* from {schema}.stream_part p
+         where p.job_id = p_id and p.step_name = p_name collate "C" and p.step_number = p_number
+         order by p.claims desc fetch first 1 row with ties
+    loop
+        v_last := {schema}.last_offset(p_id, v_part.stream);
+        with aside as (
+            delete from {schema}.stream_event e
+             where e.job_id = p_id and e.stream = v_part.stream and e.seq < 0 and e.part = v_part.part returning e.seq, e.value)
+        insert into {schema}.stream_event (job_id, stream, seq, part, what, value)
+        select p_id, v_part.stream, v_last + row_number() over (order by a.seq desc), v_last + 1, 'chunk', a.value from aside a;
+        continue when not found;
+        update {schema}.stream_part p set part = v_last + 1
+         where p.job_id = p_id and p.claims = v_part.claims and p.nth = v_part.nth returning * into v_part;
+        perform {schema}.end_part(v_part, 'kept');
+    end loop;
 end
 $fn$;
 
@@ -82,8 +121,9 @@ $fn$;
 -- Params   p_session, p_id, p_claims: the run. Arrays of one length, with one change per position:
 --          whats      chunks: counts chunks of vals (JSON texts) belong to the part nths, of which they are not the first
 --                     befores. streams, names and numbers say where it goes, and which step writes it.
---                     kept, taken_back: the part nths ends so.
+--                     kept, taken_back, set_aside: the part nths ends so.
 --                     withdrawn: what has been kept of the step (names, numbers) is taken back.
+--                     restored: what that step has set aside is kept.
 -- Returns  whether the run holds its job. The call may be repeated, also with further changes at its end.
 create or replace function {schema}.write_streams(
     p_session bigint, p_id bigint, p_claims bigint, p_whats text[], p_nths integer[], p_streams text[], p_names text[],
@@ -103,6 +143,8 @@ begin
         select p.* into v_part from {schema}.stream_part p where p.job_id = p_id and p.claims = p_claims and p.nth = p_nths[i];
         if p_whats[i] = 'withdrawn' then
             perform {schema}.take_back_step(p_id, p_names[i], p_numbers[i]);
+        elsif p_whats[i] = 'restored' then
+            perform {schema}.restore_step(p_id, p_names[i], p_numbers[i]);
         elsif p_whats[i] <> 'chunks' then
             perform {schema}.end_part(v_part, p_whats[i]) where v_part.state = 'open';
         else
@@ -146,6 +188,7 @@ create or replace function {schema}.take_back_all(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     perform {schema}.end_part(p, 'taken_back') from {schema}.stream_part p where p.job_id = p_id and p.state <> 'taken_back';
+    delete from {schema}.stream_event e where e.job_id = p_id and e.seq < 0;
 end
 $fn$;
 
