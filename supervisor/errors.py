@@ -353,8 +353,9 @@ class JobUnknown(SupervisorError):
 
     def __str__(self) -> str:
         return (
-            f"there is no job {self.job_id}: its transaction was not committed, or it was deleted after "
-            "SUPERVISOR_KEEP_HISTORY_DAYS (done), SUPERVISOR_KEEP_DEAD_DAYS or SUPERVISOR_KEEP_CANCELLED_DAYS"
+            f"there is no job {self.job_id}: its transaction was not committed, it is in another database, or it "
+            "was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done), SUPERVISOR_KEEP_DEAD_DAYS or "
+            "SUPERVISOR_KEEP_CANCELLED_DAYS"
         )
 
 

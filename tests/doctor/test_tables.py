@@ -10,6 +10,7 @@ from supervisor.db.schema.migrate import known_version
 from supervisor.doctor import CHECKS, Level, Thresholds
 from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import commands
+from supervisor.runtime.id_ranges import ids_of
 from tests.doctor.conftest import Patient, matching
 from tests.support.database import Database
 from tests.support.proxy import Proxy
@@ -312,6 +313,16 @@ def test_numbers_that_run_out(patient: Patient) -> None:
     patient.is_cured_of("ids", PROBLEM, "sequence job_id_seq (bigint) has used 93%")
     db.execute("alter sequence supervisor.job_id_seq cycle")
     patient.is_cured_of("ids", PROBLEM, "starts again from the beginning")
+
+
+def test_a_named_database_is_not_told_to_take_the_ids_of_another(patient: Patient) -> None:
+    db, ids = patient.db, ids_of("shard_1")
+    db.execute(f"alter sequence supervisor.job_id_seq minvalue {ids[0]} maxvalue {ids[-1]} start {ids[-9]} restart")
+    db.execute("comment on sequence supervisor.job_id_seq is 'database shard_1, earlier ids up to 0'")
+    db.execute("insert into supervisor.job (kind) values ('k')")
+    remedy = patient.finds("ids", PROBLEM, "sequence job_id_seq (bigint) has used 100%").remedy
+    assert "another name" in remedy
+    assert "no maxvalue" not in remedy
 
 
 # -- one check that cannot be made is not the end ---------------------------------------------------

@@ -203,6 +203,12 @@ async def history(context: Context) -> Iterable[Verdict]:
     return found or [ok("the history has partitions for the next days")]
 
 
+_NEW_NAME = (
+    "let the jobs finish, drop the queue's schema, and migrate under another name. Do not raise the sequence's end: "
+    "the next ids belong to another database"
+)
+
+
 async def _name(context: Context) -> list[Verdict]:
     if (name := context.settings.database_name) is None:
         return []
@@ -224,11 +230,12 @@ async def ids(context: Context) -> Iterable[Verdict]:
     for name, share, kind, cycles in await context.db.ids():
         named = f"{where}.{identifier(name)}"
         if share is not None and share > context.limits.ids:
+            has_range = name == "job_id_seq" and (await context.db.identity()).name is not None
             found.append(
                 problem(
                     f"sequence {name} ({kind}) has used {share:.0%} of its numbers: after the last one no job "
                     "can be added",
-                    f"`alter sequence {named} as bigint no maxvalue`",
+                    _NEW_NAME if has_range else f"`alter sequence {named} as bigint no maxvalue`",
                 )
             )
         elif cycles:
