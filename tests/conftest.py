@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from supervisor.runtime import secrets
+from supervisor.runtime import log, secrets
 from tests.support import once, order, proc
 from tests.support.database import Database
 from tests.support.roles import Roles
@@ -112,6 +112,13 @@ def _own_passwords() -> Iterator[None]:
     yield
     secrets._known.intersection_update(known)
     secrets._known.update(known)
+
+
+@pytest.fixture(autouse=True)
+def _own_log_fields() -> Iterator[None]:
+    """A command that a test has run in this process does not name its database in the lines of later tests."""
+    yield
+    log._process.clear()
 
 
 @pytest.fixture(scope="session")

@@ -30,11 +30,10 @@ log = get_logger("worker")
 
 def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
-    dumps = signal.getsignal(signal.SIGURG) in (signal.SIG_DFL, signal.SIG_IGN)
+    # Other systems than Linux would give the signal to any thread, and cut a handler's system call short.
+    dumps = has_proc() and signal.getsignal(signal.SIGURG) in (signal.SIG_DFL, signal.SIG_IGN)
     if dumps:
         faulthandler.register(signal.SIGURG, sock.fileno())
-        if not has_proc():  # no thread can be addressed there, so all others refuse it. Those of jobs inherit this
-            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
     arguments = (sock, running, asyncio.get_running_loop(), dumps)
     try:
         threading.Thread(target=_serve, args=arguments, name="stacks", daemon=True).start()

@@ -15,7 +15,6 @@ import signal
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.runtime.platform import has_proc
 from supervisor.runtime.platform.processes import started
 
 _LOOK_EVERY_S: Final = 0.1
@@ -70,10 +69,8 @@ class ProcessHandle:
                 os.kill(self._pid, number)
 
     def signal_thread(self, number: int, thread: int) -> None:
-        """Send a signal that this *thread* of the process handles. Other systems than Linux choose a thread."""
-        if not has_proc():
-            self.signal(number)
-        elif os.path.exists(f"/proc/{self._pid}/task/{thread}"):
+        """Send a signal that this *thread* of the process handles. Only Linux can."""
+        if os.path.exists(f"/proc/{self._pid}/task/{thread}"):
             with contextlib.suppress(OSError):
                 os.kill(thread, number)
 
