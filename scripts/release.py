@@ -5,7 +5,7 @@
 Always true: this repository changes only after everything has been built and tried. Only committed files go into a
 release. Nothing is published.
 
-Elsewhere: the page for maintainers (docs/releases.md).
+Elsewhere: the page for maintainers (CONTRIBUTING.md).
 """
 
 import argparse
@@ -194,7 +194,7 @@ def release(version: str, helm: str, work: Path) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description="Make a release. See docs/releases.md.")
+    parser = argparse.ArgumentParser(description="Make a release. See CONTRIBUTING.md.")
     parser.add_argument("version", help="three numbers, such as 1.4.0")
     parser.add_argument("--helm", default="helm", help="the program helm")
     given = parser.parse_args()
