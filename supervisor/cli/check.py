@@ -47,7 +47,11 @@ def check(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems."""
+    """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems.
+
+    With --json, the field `check` names the sort of each finding. The problems are kind, payload, key, step, order,
+    error and unchecked. The warning is unknown. The notes are agent, former and skipped.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase, patience_s

@@ -43,6 +43,9 @@ def send(
 ) -> Coroutine[Any, Any, None] | None:
     """Send *value* to *job*, in the transaction that *conn* is in. It waits there until the job receives *topic*.
 
+    This locks nothing of the job, and a message whose transaction is still open holds up no other. Messages are removed
+    with their job. Those of a done job stay for up to a day, or for as long as its payload.
+
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the answer.
         job: The answer of `enqueue`, or the job's id. It may have been enqueued in the same transaction.

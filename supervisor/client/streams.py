@@ -83,6 +83,9 @@ def stream_of(
 ) -> Any:
     """Yield the events of the stream *name* of *job* as they come, up to the end of the job.
 
+    A reader that comes late gets no chunks that were taken back. Chunks of steps that run side by side may alternate.
+    Behind PgBouncer in transaction mode no notification arrives, so the first chunk after a pause is up to 1 s late.
+
     Args:
         source: As for `result_of`. With an async connection or pool, an address, or a `Results` in `async with`, use
             `async for`. Events that are there already can be read on any connection that `enqueue` takes.

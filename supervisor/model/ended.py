@@ -66,10 +66,16 @@ class EndedStep(BaseModel):
 class Ended(BaseModel):
     """A job that is dead or cancelled, as it was at that moment.
 
+    The handler of `when_dead` gets it, in a job with the headers of the one that has ended. That handler needs no other
+    argument, and is no batch handler. It has no `unique_key`, `ordering_key`, `start_within` or key with braces. A job
+    that is retried and ends badly again gets another follow-up, unless its first one is still to come.
+
+    To test a follow-up alone, give it `Ended(id=7, kind="order.fulfil", steps=[EndedStep(name="charge", value=1)])`.
+
     Attributes:
         reason: Why it has ended, as in the view `jobs`: attempts, crashes, deadline, expired, operator and others.
         error: Its last error, if it had one.
-        payload: Its arguments by name, as plain JSON.
+        payload: Its arguments by name, as plain JSON. For a task of Django it has `args` and `kwargs`.
         unfinished: The steps that it is known to have begun and not finished. They may have had effects.
     """
 
@@ -86,7 +92,7 @@ class Ended(BaseModel):
 
     @property
     def steps(self) -> list[EndedStep]:
-        """The steps that it has finished, in the order in which they ended.
+        """The steps that it has finished, in the order in which they ended and under the names that they had then.
 
         Raises:
             Cancel: They were too large to be handed on. The follow-up is dead then.

@@ -143,7 +143,8 @@ def handler(
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
             `job.rehearsal`, and must do no harm.
         when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended
-            it. It takes an `Ended` (docs/endings.md).
+            it. It takes an `Ended` (docs/endings.md). This applies from the first start of a supervisor that declares
+            it, also while none runs.
         more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
             key applies to jobs that get the key by `.at(concurrency_key=...)`.
 

@@ -319,6 +319,13 @@ class Job:
         the handler has caught that, and does not call the function. In an `async def` handler, await the answer; the
         function may be async or plain.
 
+        A value that would be read back as another one stops the job: a subclass of the annotated model, a `SecretStr`,
+        or a field that is excluded. All fields of a model count as set. Where the annotation says `Any`, you get plain
+        JSON. Of the arguments, only a digest is stored.
+
+        A stored error keeps its class, message, arguments, attributes and causes. Of an HTTP response it keeps the
+        status, the headers, and the body if that was read. Nothing is pickled.
+
         Args:
             name: Names the step. If it is used again, in a loop or by another branch, each use is a step of its own.
             function: Its return annotation says how the value is stored and read back, as for results.
@@ -326,12 +333,13 @@ class Job:
                 is called first, with the same arguments. It returns the value, `Found(value)`, or None if the function
                 has had no effect and must run again. It raises `InDoubt` if it cannot say.
             attempts: How often the step is tried before its error reaches the handler.
-            backoff: The wait between these tries, as for a handler.
+            backoff: The wait between these tries, as for a handler. If it is over 5 s, the job leaves its worker.
             find_after: How long a call may still be under way after its process has died or it has timed out. *find*
                 is not asked before that.
             timeout: How long one try may take. An async function is cancelled then, and a plain one sees
                 `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed.
             formerly: Its earlier name, or several, the oldest first. Jobs that have stored it so do not repeat it.
+                The step keeps the `step_key` of the oldest name.
 
         Raises:
             StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
@@ -353,6 +361,14 @@ class Job:
         ``async with job.step_transaction("reserve") as conn`` in an async handler, ``with`` in a plain one. If an
         earlier run has committed the step, the block ends at the first use of *conn*. So what the block reads reaches
         later runs only through the `value` of the object that this returns.
+
+        The job stops if a later run would miss something else that the block did: it has set a variable, changed an
+        object, read from an iterator, or was left by `return` or `break`. A block that has raised is skipped as a
+        whole. If the worker gets no connection for the block, the attempt fails, whatever the handler catches.
+
+        Branches that use the same *name* are told apart by the variables of the `for` loops around the call, by what
+        `queue.get()` or `pop()` has returned, and by the texts and numbers that their functions were called with. If
+        your item is none of these, put it into the name. The same holds for waits.
         """
         return self._steps(name, formerly).transaction(name)
 
@@ -361,6 +377,13 @@ class Job:
 
         The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
         `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first`, `receive` and `gather`.
+
+        When the job leaves its worker, its tasks are cancelled, and its threads get an exception that passes through
+        `except Exception`. A branch that is busy outside of a step keeps the job in its worker, and after 10 s the log
+        says `job.branch_busy`. The job then leaves without a branch that only sleeps and has never had a step, such as
+        a heartbeat. It leaves without any other after 10 minutes, and then comes back at least once an hour.
+
+        Each wait starts the count of `max_attempts` anew, unless a step pauses between its tries meanwhile.
         """
         return self._steps(name, formerly).sleep(name, duration)
 
@@ -390,7 +413,10 @@ class Job:
         """Take the next message of *topic* that `supervisor.send` has sent to this job, and return its value.
 
         If there is none, wait for one; see `sleep`. Each message is taken once, the oldest first. A call that is
-        cancelled takes none.
+        cancelled takes none. If several branches wait for the topic, the one that has waited longest gets the message.
+
+        `restart` and `on_conflict="replace"` keep the messages that wait. After `jobs retry --from`, the messages of
+        the repeated steps are received again.
 
         Raises:
             MessageTimeout: None came within *timeout*, which may be 0. If the handler does not catch this, the job is
@@ -402,9 +428,12 @@ class Job:
         """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.
 
         Make the jobs with `handler.new_job(...)`. If this job is cancelled, they are cancelled too.
+        They need no `result_for`. If another job holds the unique key of one, this waits for that job instead, which
+        needs a `result_for` if it has begun already. A job that would wait for its own parent, by an ordering key, a
+        unique key or `after`, is refused before any is enqueued.
 
         Raises:
-            JobsFailed: Some are dead or cancelled. If the handler does not catch this, the job is dead.
+            JobsFailed: Some are dead or cancelled, or a result is gone. If that is not caught, the job is dead.
         """
         return self._steps(name, formerly).gather(name, jobs)
 
@@ -430,6 +459,8 @@ class Job:
         """Return what writes chunks for clients that read along (`supervisor.stream_of`). Call it in a step's function.
 
         The chunks stay if this try of the step is stored as done. If it fails or is lost, readers take them back.
+        They also do so if `find` or `jobs answer` then gives the step's value, if `jobs retry --from` repeats the step,
+        and if the job is replaced. A stream goes on through waits and `restart`.
 
         Raises:
             InvalidStep: The caller is not in the function of a `step`. The job is dead.

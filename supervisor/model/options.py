@@ -336,7 +336,7 @@ class JobOptions(ScheduledOptions, total=False):
         start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
             cancelled as expired.
         finish_within: The same for its end, with all waits and retries. If it is not done by then, it is stopped, and
-            is dead with the reason "deadline".
+            is dead with the reason "deadline". A retry counts the time anew, as does a reschedule before its first run.
 
     Jobs with the following options wait for their turn, and do not delay other jobs (docs/order.md).
 

@@ -4,6 +4,9 @@ A branch that is busy outside of a step keeps its job in the worker: it may come
 rest, such as a heartbeat that sleeps in a loop. After a while the run goes on without such a branch. If the job leaves
 its worker then, it comes back from time to time, in case the branch was about to do something.
 
+Some ways to look at the clock are not stored, such as `future.result(timeout=)`, or `task.done()` after a sleep. For
+them a later run lets the branch's steps take as long as before, for a minute in all.
+
 Always true: a branch is not given up during a sleep or a timer that it had begun when the journal last moved.
 
 Elsewhere: what counts as rest (rest.py).
