@@ -62,7 +62,7 @@ services:
     image: postgres:18
     # The queue's tables need frequent vacuums: docs/postgresql.md. The service's role and schema have the same name. So
     # "$$user" comes second, and your own tables are created in `public`, not in the service's schema. If tables of
-    # yours are in that schema already, `migrate` keeps it first: docs/containers.md.
+    # yours are in that schema already, `migrate` keeps it first: CHANGELOG.md.
     command:
       - postgres
       - -cmax_connections=${MAX_CONNECTIONS:-100}

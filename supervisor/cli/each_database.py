@@ -5,6 +5,9 @@
 Always true: a database that fails or does not answer keeps no other from being worked on and printed. It is named in
 the result, and the exit code is not 0. No database is worked on under two names.
 
+A frozen database counts as down after SUPERVISOR_CONNECT_TIMEOUT_S, or after that plus SUPERVISOR_STATEMENT_TIMEOUT_S.
+A migration that has begun has no time limit.
+
 Elsewhere: the list (settings/databases.py); the name in a database (db/schema/naming.py).
 """
 

@@ -24,7 +24,11 @@ def slots(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show or change how many jobs each worker runs at a time. A change lasts until the service ends."""
+    """Show or change how many jobs each worker runs at a time. A change lasts until the supervisor ends.
+
+    A worker gets at most twice SUPERVISOR_CONCURRENCY plus SUPERVISOR_PREFETCH (400 if that is not set). This limit is
+    never below 50.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import CommandFailed, say, wrong_use

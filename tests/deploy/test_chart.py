@@ -33,7 +33,7 @@ def hooks(manifests: list[Manifest]) -> list[Manifest]:
 
 
 def comparable(manifests: list[Manifest]) -> dict[tuple[str, str], object]:
-    """The objects without the differences that docs/helm.md lists."""
+    """The objects without the differences that CONTRIBUTING.md lists."""
 
     def plain(part: object) -> object:
         if isinstance(part, dict):

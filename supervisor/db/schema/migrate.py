@@ -12,7 +12,7 @@ built after the transaction (late_indexes.py). With Citus, the migration stays o
 
 Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
 after a migration: migrations only add things, and functions keep their names and parameters until no released version
-calls them (docs/upgrades.md).
+calls them (CONTRIBUTING.md).
 """
 
 import hashlib

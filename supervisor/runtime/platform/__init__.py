@@ -11,6 +11,9 @@
     marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of notes
     sandbox          seccomp, Landlock                 none; the caller is told
 
+Elsewhere the parent's metrics lack its virtual memory and its start time, and setting the wall clock forward renews the
+leases. If `ps` does not say whether a pid still belongs to the same process, the pid is trusted.
+
 For Windows, which runs no service: what is refused there (windows.py), and event loops (loops.py).
 
 Always true: the way is chosen by what the system has. No other package uses one of these facilities. Every module here
