@@ -408,6 +408,10 @@ def reschedule_jobs(
 ) -> Rescheduled | Coroutine[Any, Any, Rescheduled]:
     """Change when queued jobs are due. A sleep ends then. Jobs that run or have ended are left alone.
 
+    A job never runs before its new time, whatever wakes it. The pause before a step's next try ends as a sleep does; of
+    several, only the one that would end first. A job that waits for a signal, a message, a key, other jobs or a
+    provider still waits for them, and the time limits of its waits stay as they are.
+
     The other arguments are as for `cancel_jobs`.
 
     Args:

@@ -109,7 +109,11 @@ def _contained(name: str, value: object) -> dict[str, object]:
 
 
 class JobFilter(TypedDict, total=False):
-    """The keywords that select jobs. A job must meet all that are given. None means not given."""
+    """The keywords that select jobs. A job must meet all that are given. None means not given.
+
+    Searches for a text ignore case, as Unicode folds it. Of its keys, a done job keeps only the unique key. `parent`
+    finds the jobs that were gathered since the parent's last `job.restart`.
+    """
 
     status: Annotated[
         StatusWord | Iterable[StatusWord] | None,

@@ -51,6 +51,9 @@ def dashboard_app(
 ) -> Dashboard:
     """The dashboard as an ASGI application, to mount in a Starlette or FastAPI application.
 
+    You need not start or stop it. It opens up to six database connections when somebody opens a page, and closes them
+    after half a minute without requests.
+
     Args:
         settings: The settings. None reads SUPERVISOR_* from the environment.
         database_url: The address of the database. None takes the one in the settings, or their list.

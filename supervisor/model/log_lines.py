@@ -2,6 +2,9 @@
 
     lines of the log --Excerpt.add--> the first 100, the last 100 --Excerpt.text--> JSON --read_lines--> LogLine
 
+A run keeps 64 KiB, and a line of more than 16 KiB loses its middle. Each job of a batch keeps the lines of the call.
+These jobs share the 64 KiB, but each gets at least 4 KiB.
+
 Always true: lines are numbered as they come, so a gap in the numbers says how many are left out. The text is ASCII, so
 a database of any encoding can store any line. `add` takes no lock: threads and signal handlers log too.
 

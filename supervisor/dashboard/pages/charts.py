@@ -1,5 +1,8 @@
 """The page Charts: throughput, failures, run time and waiting time over a range of time, and for each kind or queue.
 
+The charts omit the times of runs whose worker died, and the last seconds of a supervisor that was killed. In JSON, a
+percentile above the last bucket is null.
+
 Parameters of the address: range (ranges.py), queue, kind, by (kind or queue), sort (a key of SORTS).
 """
 
