@@ -168,8 +168,22 @@ def _current() -> _Running:
 def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
     """Make the calls of agents in this block steps of *job*. The agents need the capability JobDurability.
 
+    The run id, the conversation id and the tokens of approvals are the same in all runs of the job. The tools of one
+    run are called one after the other. To limit the time of a run, put it in `asyncio.timeout`: the `timeout=` of
+    `agent.run` starts anew in each run of the job.
+
+    Runs of one agent side by side are told apart by their prompts, message histories and `deps`, but not by other
+    arguments such as `instructions=`. The `deps` may change between runs of the job if the prompts differ from each
+    other.
+
+    If `RetryOnModelErrors`, `ModelFallback` or a hook catches an error, later runs take the same way without a call.
+    If all tries fail, the job's next attempt begins with the first try, or after the last wait of more than 30 s.
+
+    If the value of a tool has more than 16 MiB or no JSON form, the job is dead, and the tool is not called again.
+
     Args:
-        stream: The name of a stream of the job, which gets the text of the models' answers as it comes.
+        stream: The name of a stream of the job, which gets the text of the models' answers as it comes. Arguments of
+            tools, structured output and thinking are not written. Give each run its own if they go side by side.
 
     Raises:
         RuntimeError: The handler is not `async def`.

@@ -22,6 +22,9 @@ def supervisor_service(*, migrate: bool = False, start_timeout_s: float = 30.0, 
 
     If a server starts several processes of the application, one of them runs the service.
 
+    Ctrl-C and SIGTERM go to the application only, and the service logs to its stderr. If the application is killed,
+    the service lets running jobs finish and ends. If the service is killed, it is started again.
+
     Args:
         migrate: Create or upgrade the schema first, as `supervisor run --migrate` does.
         start_timeout_s: How long the start may take.

@@ -92,7 +92,12 @@ def switch(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Let Debezium or relays send the events of all producers. Run it as the owner of the schema."""
+    """Let Debezium or relays send the events of all producers. Run it as the owner of the schema.
+
+    You may interrupt the command and repeat it. It waits up to 3 s for open transactions that have published, and new
+    events wait meanwhile. A switch to Debezium moves the waiting events to the log, in order. A running relay may send
+    some of them too, with the same ids.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import wrong_use

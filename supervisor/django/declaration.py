@@ -201,6 +201,9 @@ def task(
 def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
     """Declare a function at the level of a module as a task: Django's `task`, with the options of jobs.
 
+    The kind of its jobs is its path. `QUEUES` of the backend lists the queues that tasks may use; `[]` allows all.
+    `django.tasks.task` works too, but in Django 6.0 it takes no options of jobs.
+
     Args:
         options: priority, queue_name, backend and takes_context as Django describes them, and those of TaskOptions.
 

@@ -39,6 +39,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     Raises:
         LeaseLost: at the end of the block, if this run no longer holds the job. Everything is rolled back.
         NotExactlyOnce: The block writes to another database, or its transaction could not end the job.
+            That is so at a stricter isolation level, after `set_rollback(True)`, and with AUTOCOMMIT off.
         RuntimeError: The caller is in `atomic()` already.
     """
     if job.services is None:

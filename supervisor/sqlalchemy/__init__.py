@@ -57,10 +57,19 @@ def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False)
     """A session whose writes commit together with the end of *job*, or not at all.
 
     ``async with job_session(job) as session`` in an async handler, ``with`` in a plain one. It needs no engine.
+    Only ``async with`` needs greenlet. `SUPERVISOR_POOL_SIZE` limits how many such sessions a worker has at a time.
+
+    The job's connection takes the place of each engine that the session chooses, also by `binds` or `get_bind`. A
+    worker connects through the engine once to read its `search_path` and time zone, or for each block if its pool has
+    `checkout` listeners. In `drain`, the session's main engine stands for the connection of the test.
+
+    `after_commit` listeners are called once, after the job's commit. Collect their work in `session.info`: what is
+    there at a `commit()` outlasts a later `rollback()`. The statements COMMIT and ROLLBACK are refused.
 
     Args:
         sessions: What makes your sessions: a `sessionmaker`, an `async_sessionmaker`, a scoped session such as Flask's
             `db.session`, or a class. None: a session of SQLAlchemy, or of SQLModel if the program uses that.
+            Give `sqlmodel.Session` so that type checkers know its `exec`.
         read_committed: Run at READ COMMITTED, although the engine asks for a stricter level.
 
     Raises:
