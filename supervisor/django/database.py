@@ -5,7 +5,7 @@
     job_atomic            the worker's database
 
 If a task is enqueued in transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS.
-Among equals the second line decides. If that names none of them, the task is refused.
+Among equals it goes where it would go without a transaction. If that is none of them, the task is refused.
 
 Always true: `allow_migrate` says where `migrate` may install a queue. A task is not put into a queue that no service
 has ever run while the usual one has been run: it would wait there for ever.
