@@ -1,4 +1,4 @@
-"""See what jobs lack while a provider is away; hold the jobs that need it, or let them run.
+"""See what jobs lack while a provider is unavailable; hold the jobs that need it, or let them run.
 
 This is the public path. The code is in control/needs.py.
 """

@@ -141,7 +141,7 @@ for _command in _commands:
     queues.command()(_command)
 app.add_typer(queues)
 needs = typer.Typer(
-    name="needs", no_args_is_help=True, help="Show which providers are away; hold the jobs that need them."
+    name="needs", no_args_is_help=True, help="Show which providers are unavailable; hold the jobs that need them."
 )
 needs.command("list")(need_commands.list_)
 needs.command("close")(need_commands.close)

@@ -1,4 +1,4 @@
-"""`supervisor needs list`, `close` and `open`: what jobs lack while a provider is away (docs/outages.md)."""
+"""`supervisor needs list`, `close` and `open`: what jobs lack while a provider is unavailable (docs/outages.md)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NeedArgument = Annotated[
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """List the needs that are away, or were recently. All others work."""
+    """List the needs that are unavailable, or were recently. All others work."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.needs import needs
@@ -81,7 +81,7 @@ def open_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Open a need, so that its jobs run. If it is still away, it closes again."""
+    """Open a need, so that its jobs run. If it is still unavailable, it closes again."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.needs import open_need

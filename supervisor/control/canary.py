@@ -98,7 +98,7 @@ class Canary:
         elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
             progress += (
                 f". No run has ended for {_STILL_S:g} s: if these jobs should be faster, `supervisor status` shows"
-                " whether a provider is away, a queue is paused or workers are missing. A job that snoozes counts only"
-                " when it has ended"
+                " whether a provider is unavailable, a queue is paused or workers are missing. A job that snoozes"
+                " counts only when it has ended"
             )
         return progress

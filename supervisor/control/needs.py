@@ -1,6 +1,6 @@
-"""See what jobs lack while a provider is away; hold the jobs that need it, or let them run.
+"""See what jobs lack while a provider is unavailable; hold the jobs that need it, or let them run.
 
-    needs(conn)                                        # what is away, since when, and how many jobs wait
+    needs(conn)                                        # what is unavailable, since when, and how many jobs wait
     close_need(conn, "stripe", for_=timedelta(hours=2), by="ann")     # its maintenance begins
     open_need(conn, "stripe")                          # it is over: do not wait for the next probe
 
@@ -92,7 +92,7 @@ def open_need(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> C
 def open_need(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[None, None, bool]:
-    """Admit all jobs that need *name*. If it is still away, their failures close it again. They cost no attempts.
+    """Admit all jobs that need *name*. If it is still unavailable, their failures close it again and cost no attempts.
 
     Return whether it was closed or opening. Errors are those of `close_need`.
     """

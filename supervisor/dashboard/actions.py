@@ -45,7 +45,7 @@ FAILURE_COMMANDS: Final = {
 }
 SCHEDULE_COMMANDS: Final = {"pause": "pause_schedule", "resume": "resume_schedule", "run": "run_schedule"}
 _NEED_TEXTS: Final = {
-    "open_need": "Its jobs run again. If it is still away, they wait again and lose no attempts.",
+    "open_need": "Its jobs run again. If it is still unavailable, they wait again and lose no attempts.",
     "close_need": "Its jobs wait for an hour at most. Running ones go on.",
 }
 _ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: running jobs go on", "resume_all": "resumed"}

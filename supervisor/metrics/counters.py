@@ -46,9 +46,9 @@ class Metrics:
             "Runs that ended, by what happened to the job. done, dead, cancelled: the job has ended. failed, "
             "snoozed: it runs again later. waiting: it waits in a step. crashed: its worker died while it ran alone. "
             "suspect: its worker died while it ran several jobs. interrupted: a drain stopped it. The last three are "
-            "queued again. unavailable: what it needs is away, and it waits. expired: it was cancelled because it had "
-            "not started in time. A run is counted when the database has stored its end. Jobs whose lease expired have "
-            "the kind other.",
+            "queued again. unavailable: it waits for a provider that it needs. expired: it was cancelled because it "
+            "had not started in time. A run is counted when the database has stored its end. Jobs whose lease expired "
+            "have the kind other.",
             "queue",
             "kind",
             "outcome",

@@ -107,8 +107,8 @@ _OF_DATABASE: Final = (
     ),
     (
         "need_closed_seconds",
-        "How long something that jobs need, such as a payment provider, has been away, or closed by an operator. "
-        "Missing while it works. At most 20 are named, those that are away longest.",
+        "How long something that jobs need, such as a payment provider, has been unavailable, or closed by an "
+        "operator. Missing while it works. At most 20 are named, those with the longest outages.",
         ("need",),
     ),
     ("need_jobs", "Jobs that wait until this need is available again.", ("need",)),

@@ -138,8 +138,8 @@ def handler(
             counts as a TimeoutError.
         batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
             (docs/batches.md).
-        needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is away, they
-            wait and lose no attempts (docs/outages.md). A name may have arguments, as in "smtp:{tenant}".
+        needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is
+            unavailable, they wait and lose no attempts (docs/outages.md). A name may have arguments: "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
             `job.rehearsal`, and must do no harm.
         when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended

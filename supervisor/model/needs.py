@@ -1,4 +1,4 @@
-"""What a handler needs outside of the database, and which errors mean that a need is away.
+"""What a handler needs outside of the database, and which errors mean that a need is unavailable.
 
     @handler("invoice.send", needs="stripe")
     @handler("mail.send", needs="smtp:{tenant}")       # {tenant} is an argument of the job

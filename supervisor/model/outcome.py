@@ -139,7 +139,7 @@ class Snooze(Exception):
 
 
 class Unavailable(Exception):
-    """Raise it when something outside of the database is away: the job waits until that is back, without a charge.
+    """Raise it when a provider is unavailable: the job waits until that is back, and loses no attempt.
 
     Args:
         need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
@@ -153,13 +153,13 @@ class Unavailable(Exception):
     ) -> None:
         super().__init__(need, retry_after, reason)
         if not need:
-            raise ValueError("need must be the name of what is away")
+            raise ValueError("need must be the name of what is unavailable")
         self.need = need
         self.retry_after: float | None = _asked_for(retry_after)
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"{self.need}: {self.reason}" if self.reason else f"{self.need} is away"
+        return f"{self.need}: {self.reason}" if self.reason else f"{self.need} is unavailable"
 
 
 class Cancel(Exception):
@@ -251,7 +251,7 @@ class Outcome:
 
     @classmethod
     def held(cls, need: str) -> Outcome:
-        """The job was not started, because what it needs is away."""
+        """The job was not started, because what it needs is unavailable."""
         return cls(JobEvent.HELD, reason="need", need=need)
 
     @classmethod

@@ -58,8 +58,8 @@ class JobEvent(StrEnum):
     UNKNOWN = "unknown"  # this worker has no handler for its kind
     UNKNOWN_OUT = "unknown_out"  # unknown, and no worker has had a handler for too long
     EXPIRED = "expired"  # it was too late to start it (start_within)
-    UNAVAILABLE = "unavailable"  # what it needs outside of the database is away
-    HELD = "held"  # not started, because what it needs is away
+    UNAVAILABLE = "unavailable"  # what it needs outside of the database is unavailable
+    HELD = "held"  # not started, because what it needs is unavailable
     CANCEL = "cancel"
     RETRY = "retry"
 
@@ -143,7 +143,7 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     JobEvent.EXPIRED: RunEnd(Move(Status.CANCELLED, attempts=-1)),
     JobEvent.UNAVAILABLE: RunEnd(
         Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
-        "something that it needs was away: not counted; it waited for that",
+        "a provider that it needs was unavailable: not counted; it waited for that",
         ("info", "job.unavailable"),
         "attempts",
         on_board=JobEvent.INTERRUPTED,

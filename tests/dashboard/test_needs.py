@@ -14,10 +14,10 @@ def test_an_outage_is_shown_and_ended(db: Database, dashboard: Callable[..., Das
     worker.settle(worker.claim().jobs, "unavailable", reason=name, error="no answer", delay_s=600.0)
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     page = dashboard()
-    assert "&lt;b&gt;stripe&lt;/b&gt; is away for" in page.get("/").text
+    assert "&lt;b&gt;stripe&lt;/b&gt; has been unavailable for" in page.get("/").text
     assert "Let them run" in page.get("/queues").text
-    assert "is away</a>" in page.get(f"/jobs/{job_id}").text
-    assert "the job waits for something that is away" in page.get(f"/jobs/{job_id}").text
+    assert "is unavailable</a>" in page.get(f"/jobs/{job_id}").text
+    assert "the job waits for a provider that is unavailable" in page.get(f"/jobs/{job_id}").text
     assert page.order("/needs/order", order="drop", need="x").status_code == 400
     assert page.order("/needs/order", order="open_need", need="").status_code == 400
     told = page.order("/needs/order", order="open_need", need=name)

@@ -26,7 +26,7 @@ def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
     line = next(line for line in cli("needs", "list").out.splitlines() if "stripe" in line)
     assert "closed" in line
     assert "no answer" in line
-    assert "stripe is away for" in cli("status").out
+    assert "stripe has been unavailable for" in cli("status").out
     assert cli("status", "--json").document["needs"][0]["waiting"] == 1
     assert "waits for need" in cli("jobs", "list").out
     shown = cli("jobs", "show", str(job_id)).out

@@ -209,7 +209,7 @@ async def test_a_user_that_may_only_publish_is_enough(own_nats: Callable[[str], 
     await publisher.publish(event("orders.created"))
     with pytest.raises(EventRefused, match="the broker's user may not publish to 'Other'"):
         await publisher.publish(event("Other"))
-    with pytest.raises(TopicDown, match="no stream takes it, or JetStream is away"):
+    with pytest.raises(TopicDown, match="no stream takes it, or JetStream is unavailable"):
         await publisher.publish(event("orders.paid"))
     await publisher.check()
     await publisher.close()

@@ -51,7 +51,7 @@ def test_the_first_error_of_the_stated_order_decides():
 def test_the_longest_wait_counts_and_other_errors_are_named():
     outcome = Outcome.from_exception(nested(Unavailable("mail"), Unavailable("bank", 60), ValueError("bug")))
     assert (outcome.need, outcome.delay) == ("bank", 60)
-    assert outcome.error.splitlines()[0] == "Unavailable: bank is away"
+    assert outcome.error.splitlines()[0] == "Unavailable: bank is unavailable"
     assert "beside ValueError: bug" in outcome.error
     assert Outcome.from_exception(nested(Retry(), Retry(9), Retry(3))).delay == 9
     assert "contains ValueError: bug" in Outcome.from_exception(nested(ValueError("bug"))).error

@@ -103,7 +103,7 @@ _WAITS: Final = {
     "order": "its turn in its ordering key",
     "concurrency": "room in its concurrency key",
     "rate": "its time in its rate key",
-    "need": "something that is away",
+    "need": "a provider that is unavailable",
     "signal": "a signal",
     "message": "a message",
     "sleep": "the end of a step that sleeps",

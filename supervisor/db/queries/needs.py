@@ -52,10 +52,10 @@ class Need(NamedTuple):
 
     @property
     def words(self) -> str:
-        """Its state, as a sentence."""
-        how = f"is closed by {self.closed_by}" if self.closed_by else "is away"
-        waits = f"{count(self.waiting)} {'job waits' if self.waiting == 1 else 'jobs wait'}"
-        return f"{self.name} {'works again' if self.state == 'opening' else how} for {length(self.age_s)}, and {waits}."
+        """Its state, in two sentences."""
+        how = f"closed by {self.closed_by}" if self.closed_by else "unavailable"
+        state = f"{self.name} has been {'back' if self.state == 'opening' else how} for {length(self.age_s)}"
+        return f"{state}. {count(self.waiting)} {'job is' if self.waiting == 1 else 'jobs are'} waiting for it."
 
 
 class Evidence(NamedTuple):

@@ -118,7 +118,7 @@ class NatsPublisher:
                 taken = await self._takes(event.topic)
             except NotAllowed as why:
                 raise TopicDown(
-                    f"no stream takes it, or JetStream is away; the driver cannot tell which: {why}"
+                    f"no stream takes it, or JetStream is unavailable; the driver cannot tell which: {why}"
                 ) from None
             except NoAnswer as why:
                 raise self._connection.down(str(why)) from why

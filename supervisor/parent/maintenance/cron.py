@@ -227,7 +227,7 @@ class CronRunner:
                 ticks=due.skipped if due.exact else f"{due.skipped} or more",
                 first=None if entry.next_at is None else entry.next_at.isoformat(),
                 fired=len(due.fire),
-                reason="they were not fired in time: no supervisor ran, or the database was away",
+                reason="they were not fired in time: no supervisor ran, or the database was unavailable",
                 remedy="to fire more of them later, raise missed",
             )
 
