@@ -40,7 +40,7 @@ from typing import ClassVar, NamedTuple
 
 
 class SupervisorError(Exception):
-    """The base of all errors raised by this package."""
+    """The base of all errors raised by this package. Their texts never contain a payload or a secret."""
 
 
 class _Refused(SupervisorError, ValueError):
@@ -59,6 +59,9 @@ class _Refused(SupervisorError, ValueError):
 
 class InvalidJob(_Refused):
     """A job was refused before any statement was sent. The caller's transaction is unchanged.
+
+    A value cannot be stored, or would not be read back unchanged. Or the connection is closed, was returned to its
+    pool, or is not to PostgreSQL.
 
     Attributes:
         field: The path of the invalid value: ``queue``, ``payload.items[3].name``.
@@ -86,7 +89,10 @@ class InvalidQueue(_Refused):
 
 
 class InvalidSchedule(_Refused):
-    """A cron entry, or a command for one, was refused before any statement was sent.
+    """A cron entry, or a command for one, was refused.
+
+    The caller's transaction can go on, unless only the database could tell. It is aborted if the entry does not exist,
+    if a retired entry is to run, or if `add_schedule` gets a name that a handler declares.
 
     Attributes:
         field: The invalid value: cron, tz, missed, payload, name, by.
@@ -216,7 +222,7 @@ class InvalidResult(_KindError, ValueError):
 
 
 class InvalidStep(_KindError, ValueError):
-    """A step of a job cannot be run, stored or read back. The job is then dead at once.
+    """A step of a job cannot be run, stored or read back. The job is then dead at once. Do not catch it.
 
     Attributes:
         kind: The job's kind.
@@ -265,7 +271,7 @@ class MessageTimeout(SupervisorError, TimeoutError):
 
 
 class MessageRefused(SupervisorError):
-    """A message was not sent, because its job could not receive it.
+    """A message was not sent, because its job could not receive it. The caller's transaction can go on.
 
     Attributes:
         reason: The job is done, dead, cancelled or unknown; or full: *most* messages wait for it already.
@@ -319,7 +325,7 @@ class FailedJob(NamedTuple):
 
 
 class JobsFailed(SupervisorError):
-    """Some of the jobs that a job has gathered have failed. If the handler does not catch this, the job is dead.
+    """Some gathered jobs are dead or cancelled, or their results are gone. If this is not caught, the job is dead.
 
     Attributes:
         step: The name of the step that gathered them.
@@ -381,9 +387,27 @@ class ResultGone(JobUnknown):
 class JobFailed(SupervisorError):
     """The job whose result was waited for is dead. It does not run again unless an operator retries it.
 
+    The reasons are those that the log and `supervisor jobs show` give:
+
+        attempts      it has failed `max_attempts` times
+        crashes       it has killed its worker `max_crashes` times
+        cancel        it raised `Cancel`
+        no_retry      it raised an error that has None in `retry_on`
+        payload       its handler cannot take its payload
+        result        it returned a value that cannot be stored
+        deadline      it was not done within its `finish_within`
+        unknown_kind  it waited too long for a worker with a handler for its kind
+        no_key        it waited too long for a worker with its key of encryption
+        step          a step cannot be run, stored or matched with an earlier run (`InvalidStep`)
+        handled       it acted on the error of a step and then raised, so a retry would end in the same way
+        in_doubt      a step may or may not have happened; `supervisor jobs answer` says which
+        signal        it raised `SignalTimeout`
+        message       it raised `MessageTimeout`
+        jobs          it raised `JobsFailed`
+
     Attributes:
         job_id: The job's id.
-        reason: Why it is dead: attempts, crashes, payload, cancel (its handler raised Cancel), result, unknown_kind.
+        reason: Why it is dead; see above.
         error: The text of its last error, many lines. None if there is none.
         attempts: How often its handler failed.
     """
@@ -450,7 +474,10 @@ class IllegalMove(SupervisorError):
 
 
 class LeaseLost(SupervisorError):
-    """The run no longer holds its job: the lease expired, or the job was cancelled. Uncommitted work is rolled back."""
+    """The run no longer holds its job: the lease expired, or the job was cancelled. Uncommitted work is rolled back.
+
+    `job.transaction()` raises it at the end of its block. Do not catch it.
+    """
 
     def __init__(self, job_id: int) -> None:
         super().__init__(job_id)
@@ -462,6 +489,8 @@ class LeaseLost(SupervisorError):
 
 class NotExactlyOnce(SupervisorError):
     """A block of `job_atomic` or `job_session` was refused: its writes would not commit with the end of the job.
+
+    The block has written nothing, and the attempt fails.
 
     Attributes:
         job_id: The job.
@@ -504,7 +533,7 @@ class SessionClosed(SupervisorError):
 
 
 class SchemaMissing(SupervisorError):
-    """The schema is missing, or older than this release needs."""
+    """The schema is missing, or older than this release needs. The caller's transaction is aborted."""
 
     def __init__(self, schema: str) -> None:
         super().__init__(schema)

@@ -68,7 +68,15 @@ def try_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Run one job here, without a service: breakpoint() works. Its transactions are rolled back unless you --commit."""
+    """Run one job here, without a service: breakpoint() works. Its transactions are rolled back unless you --commit.
+
+    The job gets one attempt. Hooks and middleware are called, but log lines and progress are not stored. The command
+    waits for up to 10 s. A longer wait of the job ends it, unless you give --skip-waits. The handler runs again
+    after each wait, up to 100 times.
+
+    Django's on_commit functions and SQLAlchemy's after_commit listeners are called only with --commit. Django's ORM
+    cannot write from another thread, except by sync_to_async, or from a fork.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.enqueue import payload_text

@@ -134,10 +134,17 @@ def enqueue_many(
     """Add many jobs. The jobs and the answers are the same as if `enqueue` was called for each, in this order.
 
     All jobs are added or none, in the transaction *conn* is in. They go in one statement. More than 2,000 jobs
-    without keys and parents go by COPY if the role may insert into the table directly.
+    without keys, parents and tags go by COPY if the role may insert into the table directly.
 
     With on_conflict="raise", one taken key is enough to raise UniqueConflict. The error names the first taken key.
     None of the jobs is added then, but the rest of the transaction stays: the caller decides whether to go on.
+
+    Unique keys are taken in a fixed order, so that two bulks do not deadlock. They are taken one by one, which is
+    several times slower, if a job is replaced, if `unique_states` lack queued or running, and under REPEATABLE READ or
+    SERIALIZABLE.
+
+    A bulk with 20 unique keys or more takes a subtransaction, and so may each replacement. Keep a transaction with more
+    than 64 of these short, because other sessions read a little more slowly while it is open.
 
     Raises:
         InvalidJob: A value is bad. It is raised as by `enqueue`; a NewJob is checked when it is made.
@@ -178,6 +185,9 @@ def enqueue_batch(
     schema: str | None = None,
 ) -> EnqueuedBatch | Coroutine[Any, Any, EnqueuedBatch]:
     """Add many jobs, and one more job that runs when all of them have ended. All are added or none.
+
+    The answer has the fields `jobs` and `then`. The SQL function of this name also takes the ids of any number of jobs
+    that were added earlier.
 
     Args:
         jobs: As for `enqueue_many`. If there are none, *then* waits for nothing. If a job is not created because

@@ -37,6 +37,12 @@ def forecast(
 ) -> Forecast | Coroutine[None, None, Forecast]:
     """Estimate when a job starts and ends, from the jobs before it and the runs of the last 15 minutes.
 
+    Call it in the transaction that adds the job, or after its commit. It allows for the job's priority, and for the
+    limits of its queue.
+
+    The start is unknown if no supervisor runs, or if more than 50,000 jobs are ahead. The end is also unknown if no job
+    of the kind has ended in that time, or if no history is kept.
+
     Args:
         job: The answer of an enqueue, or an id.
 

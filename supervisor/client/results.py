@@ -62,6 +62,9 @@ def result_of(
 ) -> Any:
     """Wait until *job* has ended, and return what its handler returned, as decoded from JSON.
 
+    A result is deleted when its `result_for` is over; the view `jobs` shows that time as `result_until`. The result of
+    a gathered job is kept for at least 30 days, and until the job that gathered it is done or removed.
+
     Args:
         source: A connection that `enqueue` takes (but not a session), a psycopg pool, an address or a `Results`. With
             an async connection or pool, an address or a `Results`, await the answer. A connection must not be in a

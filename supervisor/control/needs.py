@@ -67,6 +67,9 @@ def close_need(
 ) -> bool | Coroutine[None, None, bool]:
     """Hold the jobs that need *name*. Running jobs go on.
 
+    A job that waits has the status `queued`, and its `waits_for` is `need`. It holds no place in a concurrency limit.
+    Workers claim each job once to set it aside, so a large backlog delays the other jobs of its queue by some seconds.
+
     Args:
         for_: For how long; seconds or a timedelta, up to 31 days. After that jobs probe, as after an outage.
         by: Who closes it, for operators to see. The default is the database role.

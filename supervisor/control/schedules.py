@@ -169,6 +169,9 @@ def add_schedule(
 
     It is part of the caller's transaction, and fires from its next tick on.
 
+    With encryption, supervisors fill the handler's keys anew when it changes them. Until then `run_schedule` is
+    refused.
+
     Args:
         name: Up to 300 bytes. It must not be the name of an entry that a handler declares.
         kind: The name of a handler, or the Handler, which checks the payload.

@@ -117,6 +117,16 @@ def drain(
 ) -> list[Ran] | Coroutine[Any, Any, list[Ran]]:
     """Run the due jobs one after the other, in the transaction of *conn*.
 
+    Jobs of kinds that are not imported are put back. A `rate_key` holds no job back, but the pause and the limits of a
+    queue do. Signals and messages that the test sends arrive in the next drain, and those of handlers in this one.
+
+    If a handler leaves the transaction aborted, its run has failed and its writes are undone. Other failures undo
+    nothing that it wrote on *conn*.
+
+    `job.transaction()` lends the handler the session of *conn*, with psycopg's own row factory and loaders. That needs
+    psycopg 3. On a sync connection, plain handlers run in the caller's thread and async ones in an event loop of their
+    own. On an async one, plain handlers run in a thread and async ones in the caller's loop.
+
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the call.
         queue: Run only the jobs of this queue.

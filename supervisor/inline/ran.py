@@ -15,7 +15,7 @@ class Ran:
         attempt: Which attempt it was.
         event: How the run ended: done, failed, snoozed, dead (Cancel, or a payload that does not fit), unknown
             (no handler of that kind is imported), interrupted,
-            unavailable (it lacks what it needs).
+            unavailable (it lacks what it needs), waiting (in a step).
         status: The state of the job after the run: done, queued (it runs again), dead, cancelled.
         reason: Why the job did not succeed, in one word: error, retry, timeout, cancel, need, no_retry, payload,
             unknown_kind, unknown_arguments, operator (it was cancelled), or attempts (it is dead because it has no

@@ -49,6 +49,12 @@ _BEFORE: Final = '{"item":'
 class Batch(list[T]):
     """The jobs of one call: a list of their items.
 
+    The function may be plain or async. A call counts as one running job towards SUPERVISOR_CONCURRENCY. Its jobs all
+    have the same timeout. A job whose payload does not fit the item's type is dead, and is not in the batch.
+
+    With `result_for`, the entries of the returned list that are not exceptions are the results of the jobs. If one job
+    is cancelled, its `job.cancelled` becomes true. Its `job.transaction()` ends that job alone.
+
     Attributes:
         jobs: The `Job` of each item, in the same order. Empty if a test made the batch without them.
     """

@@ -72,6 +72,10 @@ _NO_ZONE: Final = _Default("UTC")
 class Cron:
     """One of several cron entries of a handler: `cron=[Cron("0 3 * * *", name="night"), Cron(...)]`.
 
+    The entry is called KIND:NAME, and its jobs have that in the header `schedule`. Ticks follow the database's clock,
+    and are never early. A new entry has no missed ticks. A tick that adds no job because of a unique key is logged as
+    `schedule.held`.
+
     Args:
         expression: Five fields, or six with a second before them. A line of a crontab works too.
         tz: The name of its time zone.

@@ -135,7 +135,9 @@ def handler(
         max_result_bytes: The most bytes that a result may have as JSON. If it has more, the job is dead.
         retry_on: Waits by exception class, as in `{Timeout: Backoff(60), ValueError: None}`. None means that the job is
             dead at once. The most specific class counts. Other errors wait as *backoff* says. The job's own timeout
-            counts as a TimeoutError.
+            counts as a TimeoutError, unless its process had to be killed. `Retry`, `Snooze`, `Unavailable` and `Cancel`
+            are not affected. None applies also to an error that shows an outage of a need. In an exception group one
+            None is enough, and otherwise the longest wait counts.
         batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
             (docs/batches.md).
         needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is

@@ -203,6 +203,9 @@ def on_worker_start(
     worker stops. Hooks run one after the other, in the order of their declaration. If one raises, the worker does not
     start; the service logs why and tries again.
 
+    If several tries fail and no worker has ever started, the supervisor exits. A plain function may block. Context
+    variables that it sets are visible in all jobs of the worker, except Flask's application context.
+
     Args:
         timeout: How long it may take, in seconds or as a timedelta. Then the worker is killed, and another one starts.
 
@@ -237,6 +240,11 @@ def middleware(fn: Around) -> Around:
     The generator may be plain or async; both sorts wrap plain and async handlers. What the handler raises is raised at
     the `yield`. If the middleware raises something else, that decides how the run ends. If it raises nothing, the error
     of the handler still counts. The first middleware that was declared is the outermost.
+
+    If it raises before the `yield`, the handler is not called. If it raises after a success, the attempt has failed.
+    The handler sees its context variables, and its time counts towards the job's `timeout`.
+
+    It wraps each job of a batch. The batch handler sees the context variables that were set for the last job.
     """
     hook = Hook(fn, given=1)
     if not hook.yields:
@@ -250,6 +258,9 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
 
     It is not called for `Retry`, `Snooze`, `Unavailable`, waits in steps, and runs that were cancelled or interrupted.
     A plain function is called in a thread. The outcome of the job does not depend on it.
+
+    It may run for 5 s. If it fails, the log says `hook.failed`. A timeout of the job reaches it as a TimeoutError. It
+    is not called if the process dies, or if the run has failed only because a need is unavailable.
     """
     hook = Hook(fn, given=2)
     if hook.yields:

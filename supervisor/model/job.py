@@ -217,6 +217,11 @@ class Job:
 
         ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one.
 
+        Only the end of the block ends the transaction. A commit or a rollback in it, also as SQL, raises
+        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. Temporary tables and cursors do not
+        reach later blocks, except behind a pooler. After `SET LOCAL ROLE`, reset the role before the block ends: its
+        last statement needs the worker's rights.
+
         Raises:
             LeaseLost: at the end of the block, if this run no longer holds the job; everything is rolled back.
         """
@@ -250,6 +255,9 @@ class Job:
         That transaction ends before the handler returns, so a returned value would come too late. In any other handler,
         *value* is the result if the handler returns None. Call this before the transaction ends. The last call counts.
 
+        A value that comes too late is logged as `result.too_late`. Only for a gathered job is it stored afterwards; if
+        the process dies in between, the gather fails.
+
         Raises:
             InvalidResult: the handler has no `result_for`, or the value cannot be stored.
         """
@@ -262,6 +270,9 @@ class Job:
         The job's `rate_cost` was an estimate. When the run ends, the difference lets the next jobs of the key start
         later or sooner. Give the cost of the whole run; the last call counts. With `job.transaction()`, call this
         before the transaction ends. Jobs without a `rate_key` ignore it.
+
+        It counts even if the run fails. If the worker dies, the `rate_cost` counts. A key never waits longer than ten
+        periods for what earlier runs have cost.
 
         Raises:
             ValueError: *cost* is not a whole number of 0 or more.

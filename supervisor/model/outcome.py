@@ -144,7 +144,7 @@ class Unavailable(Exception):
     Args:
         need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
         retry_after: The pause that the provider has asked for, if any: seconds, a timedelta, or the text of its
-            Retry-After header.
+            Retry-After header. A text that cannot be read, or that asks for less than a second, counts as None.
         reason: Stored as the error.
     """
 

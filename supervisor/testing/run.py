@@ -35,6 +35,8 @@ def run(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
     The arguments are encoded, checked and decoded as if they went through the database. An `async def` handler runs in
     an event loop of its own. In an async test, `await run_async(...)` runs it in the test's event loop.
 
+    A handler without a `backoff` gets the built-in one: the settings of a deployment are not read.
+
     Raises:
         InvalidJob: The arguments cannot be enqueued.
     """

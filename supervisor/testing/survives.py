@@ -81,6 +81,9 @@ def survives(
     death until it has ended. Its status, its result, the number of jobs that were enqueued, and *state* must be the
     same each time. Time passes by itself: sleeps, timeouts and the pauses before retries end at once.
 
+    Connections that a handler opens do not see the test's transaction. For such a handler, pass an autocommit
+    connection to the database of `supervisor_db`, and let *reset* clean your tables.
+
     Args:
         conn: Any connection that `enqueue` takes, in a transaction: what the jobs write there is undone. With an async
             connection, await the call.

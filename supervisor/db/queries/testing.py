@@ -6,7 +6,7 @@
 The service's own statements change the jobs: `work` claims them, and `settle` ends their runs. There are differences:
 
 * Each claim takes one job, and a scan of the table finds the lanes.
-* Jobs do not wait for a rate.
+* Jobs do not wait for the rate of a key. That of their queue applies.
 * Each run has its own savepoint.
 * The session is not renewed, and it ends with the transaction.
 * Successful runs are acknowledged one by one, and not with the next claim.

@@ -8,6 +8,8 @@ A program inherits its mark, so the worker takes the mark itself for the moment 
 What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
 pool does not survive their death.
 
+The mark is a limit of the process, so a program that resets its limits is missed, as is one that may not be signalled.
+
 Where marks are not inherited (runtime/platform/marks.py), a program gets a session of its own and is noted after its
 start. What a library starts from C has no mark there.
 
