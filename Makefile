@@ -26,7 +26,7 @@ help: ## Show this list
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
-	@echo "make docs    write docs/settings.md and docs/metrics.md anew"
+	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"
 	@echo "make lock    write constraints.txt anew"
 	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"
 	@echo "make clean   remove .venv, those of peers and tools, and caches"
@@ -110,6 +110,7 @@ docs:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m supervisor.settings
 	@.venv/bin/python -m supervisor.metrics
+	@.venv/bin/python -m manual reference
 
 lock:
 	@sh scripts/lock.sh
@@ -120,4 +121,4 @@ release: deploy-tools
 
 clean:
 	rm -rf .venv .venv-deploy .venv-peers build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
-	find supervisor handlers tests bench -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
+	find supervisor handlers tests bench manual -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true

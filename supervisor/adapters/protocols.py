@@ -79,4 +79,5 @@ class AsyncpgConnection(Protocol):
 
 
 UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
+"""A sync connection of the caller. The async ones of psycopg, SQLAlchemy and asyncpg are accepted too."""
 AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"

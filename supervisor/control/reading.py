@@ -49,6 +49,8 @@ class ErrorInfo:
     Attributes:
         event: How the run ended, such as failed, crashed or dead.
         error: The message and the traceback.
+        at: When the run ended.
+        attempt: The number of its attempt.
     """
 
     at: datetime | None
@@ -69,6 +71,8 @@ class StepInfo:
         until: When its wait ends at the latest.
         signal: The signal that it waits for.
         jobs: The ids of the jobs that it has gathered.
+        began_at, ended_at: When it began and ended.
+        last_error: The error of its last failed try.
     """
 
     name: str
@@ -94,6 +98,15 @@ class JobInfo:
     """A job in any state, at the moment when it was read. Most attributes are columns of the view `jobs`.
 
     Attributes:
+        id, kind, queue, priority, max_attempts, tags: As the job was enqueued.
+        unique_key, ordering_key, concurrency_key, rate_key, fair_key: Its keys. None: it has no such key, or has ended
+            and the key is not kept.
+        status: A job that waits for anything is queued.
+        attempts, crashes: How many attempts it has used, and how often its process has died.
+        created_at, started_at, finished_at: When it was enqueued, when its last run began, and when it ended.
+        progress, progress_note: What its run has last given to `job.progress`.
+        last_error: Its newest error.
+        steps: Its steps and waits.
         run_at: When it is or was due.
         reason: Why it is dead or cancelled.
         waits_for: What a queued job waits for: parents, order, concurrency, rate, need, sleep, signal, message or jobs.
@@ -157,6 +170,7 @@ class JobList:
     """A page of jobs, the latest first. Iterate over it to get them.
 
     Attributes:
+        jobs: The jobs of this page.
         next_before: Give it as `before` to get the next page. None: this is the last page.
     """
 

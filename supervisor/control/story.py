@@ -104,6 +104,7 @@ class Story:
     """The story of a job.
 
     Attributes:
+        id, kind, queue, status: Those of the job.
         steps: The events, in order of time.
         unknown: What the database does not keep, one sentence each.
     """
@@ -222,6 +223,7 @@ class HandlerStep:
         cut: Whether the value is longer than *text*.
         jobs: The first of the jobs that it has gathered; if some of these have failed, the first of those.
         more_jobs: How many more there are, as far as is known.
+        began_at, ended_at: When it began and ended.
     """
 
     name: str

@@ -16,6 +16,10 @@ else:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskContext(PlainContext):  # type: ignore[misc]  # Django's is frozen too, but not in its stubs
-    """What a task with `takes_context=True` gets. `job` offers what handlers have: steps, progress, cancellation."""
+    """What a task with `takes_context=True` gets. `job` offers what handlers have: steps, progress, cancellation.
+
+    Attributes:
+        job: The job that runs the task.
+    """
 
     job: Job

@@ -37,6 +37,9 @@ class Backoff:
     """Wait *base* seconds, doubled with each attempt, up to *cap* seconds. Each wait is multiplied by 0.5 to 1.5.
 
     ``Backoff(0)`` retries at once.
+
+    Attributes:
+        base, cap: The first wait and the longest one, in seconds.
     """
 
     base: float = 1.0

@@ -73,6 +73,7 @@ class Handler(BoundHandler[P]):
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
+        aliases, queue, priority, max_attempts, max_crashes, unique_key: As they were given to `handler`.
     """
 
     kind: str

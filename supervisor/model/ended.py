@@ -39,6 +39,7 @@ class EndedStep(BaseModel):
     """A step or a `step_transaction` of a job that has ended.
 
     Attributes:
+        name: As the handler has named it.
         value: What it returned, as plain JSON. None if it is unfinished.
         number: Which use of its name it is, from 1.
     """
@@ -73,6 +74,7 @@ class Ended(BaseModel):
     To test a follow-up alone, give it `Ended(id=7, kind="order.fulfil", steps=[EndedStep(name="charge", value=1)])`.
 
     Attributes:
+        id, kind, status: Those of the job.
         reason: Why it has ended, as in the view `jobs`: attempts, crashes, deadline, expired, operator and others.
         error: Its last error, if it had one.
         payload: Its arguments by name, as plain JSON. For a task of Django it has `args` and `kwargs`.

@@ -283,7 +283,7 @@ def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any
 
 
 class DeclaredOptions(TypedDict, total=False):
-    """The options of DECLARED. JobOptions describes them."""
+    """The options of an enqueue that a handler may declare for all its jobs."""
 
     unique_for: Seconds | None
     unique_states: Iterable[State] | None
@@ -317,7 +317,8 @@ class ScheduledOptions(DeclaredOptions, total=False):
 class JobOptions(ScheduledOptions, total=False):
     """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
 
-    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}".
+    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}". A job that waits for its turn in a
+    key, or for its parents, does not delay other jobs (docs/order.md).
 
     Attributes:
         queue, unique_key: Texts.
@@ -337,9 +338,6 @@ class JobOptions(ScheduledOptions, total=False):
             cancelled as expired.
         finish_within: The same for its end, with all waits and retries. If it is not done by then, it is stopped, and
             is dead with the reason "deadline". A retry counts the time anew, as does a reschedule before its first run.
-
-    Jobs with the following options wait for their turn, and do not delay other jobs (docs/order.md).
-
         ordering_key: Jobs with the same key run one at a time, in the order in which they were enqueued.
         on_dead: What follows a dead job of that key: "next" runs the next one, "hold" holds those behind it.
         concurrency_key, concurrency_limit: At most so many jobs with the same key run at a time.

@@ -31,7 +31,12 @@ Position = tuple[str, int, str]
 
 @dataclass(frozen=True, slots=True)
 class StackFrame:
-    """One call in a stack. *code* is the text of the line, as its file has it now."""
+    """One call in a stack.
+
+    Attributes:
+        file, line, function: Where the call is.
+        code: The text of the line, as its file has it now.
+    """
 
     file: str
     line: int
@@ -49,6 +54,7 @@ class Stack:
     Attributes:
         of: handler; task or thread, if it works for the handler; or unknown, if it may be another job's.
         count: How many tasks or threads are at this same place.
+        frames: The calls.
     """
 
     of: str

@@ -156,6 +156,10 @@ class Signal(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[T]):
-    """What the `find` function of a step returns if the step has happened, and its value is or may be None."""
+    """What the `find` function of a step returns if the step has happened, and its value is or may be None.
+
+    Attributes:
+        value: What the step returns.
+    """
 
     value: T

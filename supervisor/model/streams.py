@@ -47,7 +47,11 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class PartKept:
-    """The step that has written *part* is stored. The part is complete, and no crash or retry repeats it."""
+    """The step that has written *part* is stored. The part is complete, and no crash or retry repeats it.
+
+    Attributes:
+        offset, part: As in a Chunk.
+    """
 
     offset: int
     part: int
@@ -55,7 +59,11 @@ class PartKept:
 
 @dataclass(frozen=True, slots=True)
 class TakenBack:
-    """The try that has written *part* does not count. Remove the chunks of this part."""
+    """The try that has written *part* does not count. Remove the chunks of this part.
+
+    Attributes:
+        offset, part: As in a Chunk.
+    """
 
     offset: int
     part: int
@@ -63,7 +71,12 @@ class TakenBack:
 
 @dataclass(frozen=True, slots=True)
 class StreamEnd:
-    """The job has ended. If it is dead or cancelled, a retry goes on behind *offset*."""
+    """The job has ended. If it is dead or cancelled, a retry goes on behind *offset*.
+
+    Attributes:
+        offset: As in a Chunk.
+        status: How the job has ended.
+    """
 
     offset: int
     status: Literal["done", "dead", "cancelled"]

@@ -47,9 +47,11 @@ ENDS: Final = {
 }
 """What a rehearsal can say about a job, in the order in which people read it."""
 GOOD: Final = ("done", "waits", "gone")
+"""The words of ENDS that do not speak against a retry."""
 BLIND_SPOT: Final = (
     "unknown to a rehearsal: a refusal that C code keeps to itself, and file modes or times that it sets"
 )
+"""What a rehearsal cannot see, as a line for its report."""
 
 
 class RehearsalFailed(SupervisorError):
@@ -66,6 +68,9 @@ class Rehearsed:
     """How one job would end.
 
     Attributes:
+        id, kind: Those of the job.
+        error, failure: The error of the run, and the id of the failure under which such errors are grouped.
+        took_s: How many seconds the run took.
         end: A word of ENDS.
         status: The job's state after the run: done, queued, dead or cancelled.
         calls: Where it wanted to connect to.
@@ -104,7 +109,13 @@ class Rehearsed:
 
 @dataclass(frozen=True, slots=True)
 class Alike:
-    """Rehearsed jobs that would end alike, with one of them as an example."""
+    """Rehearsed jobs that would end alike, with one of them as an example.
+
+    Attributes:
+        end: A word of ENDS.
+        count: How many jobs would end so.
+        example: One of them.
+    """
 
     end: str
     count: int

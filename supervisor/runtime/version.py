@@ -19,6 +19,7 @@ def _version() -> str:
 
 
 VERSION: Final = _version()
+"""The release of pg-supervisor that is installed, such as "1.4.0"."""
 
 
 def older(one: str | None, other: str | None) -> bool:

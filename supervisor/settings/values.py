@@ -19,11 +19,17 @@ from supervisor.model.payload import check_name
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings.quoting import parts
 
+#: Stands for every queue in SUPERVISOR_QUEUES.
 ALL_QUEUES: Final = "*"
 
 
 class QueueWeight(NamedTuple):
-    """A queue with its weight. Of two queues with due jobs, one with twice the weight comes first twice as often."""
+    """A queue with its weight. Of two queues with due jobs, one with twice the weight comes first twice as often.
+
+    Attributes:
+        name: The name of the queue, or `*` for all.
+        weight: A whole number from 1.
+    """
 
     name: str
     weight: int

@@ -26,7 +26,13 @@ _MOST_SHOWN: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class EnqueuedJob:
-    """A job that is queued or running, with its keys."""
+    """A job that is queued or running, with its keys.
+
+    Attributes:
+        id, kind, queue, priority, payload, headers: As the job is stored.
+        run_at: When it is due.
+        unique_key, ordering_key, concurrency_key, rate_key: Its keys.
+    """
 
     id: int
     kind: str

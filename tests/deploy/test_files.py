@@ -121,9 +121,10 @@ def test_settings_that_the_pages_name_exist() -> None:
     assert [name for name in sorted(named) if not shipped.is_setting(name)] == []
 
 
-def test_the_readme_leads_to_every_page() -> None:
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    assert [page.name for page in PAGES if page.parent.name == "docs" and f"(docs/{page.name})" not in readme] == []
+def test_the_index_leads_to_every_page() -> None:
+    index = (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
+    left_out = [page.name for page in PAGES[1:] if page.name != "index.md" and f"({page.name})" not in index]
+    assert left_out == [], "add a line to docs/index.md"
 
 
 def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:

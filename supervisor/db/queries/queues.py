@@ -30,6 +30,9 @@ class QueueSettings(NamedTuple):
     """The settings of a queue.
 
     Attributes:
+        name: The name of the queue.
+        paused_at, paused_by, paused_s: When it was paused, by whom, and how many seconds ago. None: it is not paused.
+        limited_at: When max_running was set.
         max_running: How many of its jobs may run at one time. None: no limit.
         counted: Whether the running jobs have been counted for max_running. Before that nothing is claimed.
         running: How many permits are in use. None if there is no max_running.

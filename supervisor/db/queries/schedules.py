@@ -63,8 +63,20 @@ class Open(NamedTuple):
 class Schedule(NamedTuple):
     """An entry as operators see it.
 
-    `cron`, `tz` and `missed` are the settings that apply now. `defined_cron` and so on are those of the handler, or of
-    the application that has added the entry at `added_at`.
+    Attributes:
+        name: The name of the entry.
+        kind, queue: Those of its jobs.
+        cron, tz, missed: The settings that apply now.
+        defined_cron, defined_tz, defined_missed: Those of the handler, or of the application that has added the entry.
+        added_at: When an application added it. None: a handler declares it.
+        set_at, set_by: When an operator changed its settings, and who did.
+        paused_at, paused_by: When it was paused, and by whom.
+        retired_at: Since when no running supervisor declares it.
+        next_at: Its next tick.
+        problem: Why the next tick cannot be computed.
+        fired, skipped: How many of its ticks were fired, and how many were not.
+        last_tick, last_at, last_job: The last tick that was fired, when that happened, and the id of its job.
+        now: The database's clock when this was read.
     """
 
     name: str

@@ -1,8 +1,10 @@
 -- enqueue: add one job in the caller's transaction. Programs in every language can call it.
 --
 -- Options  model/options.py has their types and their order. docs/enqueue.md describes them all.
--- Params   kind; payload: a JSON object. run_at: a point in time, or delay: the time from now. Without either, or with
---          a time in the past, the job is due now. priority: -100 to 100, a lower number runs sooner.
+-- Params   kind: the name of the handler. payload: its arguments, as a JSON object. headers: a JSON object beside them.
+--          run_at, delay: a point in time, or the time from now. Without either, or with a time in the past, the job
+--          is due now. priority: -100 to 100, a lower number runs sooner. timeout: how long one run may take.
+--          tags: labels by which the job is found.
 --          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
 --          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
 --          no keys. Each key may name arguments of the job in braces (filled_key).

@@ -428,8 +428,8 @@ begin
 end
 $fn$;
 
--- open_need: admit all jobs that wait for a need, without probes. If it is still away, their failures close it again. A
--- command of operators.
+-- open_need: admit all jobs that wait for a need, without probes. If it is still unavailable, their failures close it
+-- again. A command of operators.
 --
 -- Returns  whether it was closed or opening.
 -- Rights   those of its owner.

@@ -146,7 +146,8 @@ $fn$;
 --
 -- Steps    A function or a transaction that is in doubt, has failed, or whose value cannot be stored or read. An answer
 --          can be corrected until the job has begun another step with it.
--- Params   p_step: as in named_step. p_value: what the step returned. p_again: it did not happen, so run it again.
+-- Params   p_step: its name; from its second use on with # and the number, as in ship#2.
+--          p_value: what the step returned. p_again: it did not happen, so run it again.
 -- Returns  the id; no row if the job is not dead.
 -- Rights   as retry_job.
 create or replace function {schema}.answer_step(p_id bigint, p_step text, p_value json default null, p_again boolean default false)

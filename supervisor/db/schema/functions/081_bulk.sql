@@ -16,16 +16,16 @@ create or replace function {schema}.matching(
      where p_after is not null
 $fn$;
 
--- cancel_jobs: cancel the jobs that match a filter, one batch at a time. A command of operators, for every language:
+-- cancel_jobs: cancel the jobs that match a filter, some at a time. A command of operators, for every language:
 --
 --     select * from supervisor.cancel_jobs(queue => 'bulk', older_than => '1 day');
 --
 -- Params   the filter, of which at least one must be given: kind, queue, statuses (queued, running), older_than
 --          (enqueued longer ago), key (the job's unique_key, ordering_key, concurrency_key or rate_key). after: the id
---          from which to go on. upto: the last id to cancel. most: how many jobs this batch may have, at most 10,000.
---          kill_after: as p_kill_after of cancel_job. dry_run: only count.
+--          from which to go on. upto: the last id to cancel. most: how many jobs this call may take, at most 10,000.
+--          kill_after: how long a running job has to stop before its worker is killed. dry_run: only count.
 -- Returns  cancelled: how many jobs were taken out of the queue. asked: how many running jobs are being asked to stop.
---          edge: call again with after => edge, until it is null. A batch may find no job and still have an edge,
+--          edge: call again with after => edge, until it is null. A call may find no job and still have an edge,
 --          because it reads at most 20,000 rows.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_jobs(
@@ -60,7 +60,7 @@ begin
 end
 $fn$;
 
--- retry_jobs: put back the dead or cancelled jobs that match a filter, one batch at a time. The parameters are as for
+-- retry_jobs: put back the dead or cancelled jobs that match a filter, some at a time. The parameters are as for
 -- cancel_jobs.
 --
 -- Returns  retried: how many were put back. taken: how many were left, because a queued or running job holds their

@@ -23,7 +23,8 @@ $fn$;
 
 -- publish: add one event in the caller's transaction. Programs in every language can call it.
 --
--- Params   topic. payload: a JSON object. key: events with the same key are published in the order of their
+-- Params   topic: where the broker sends it.
+--          payload: a JSON object. key: events with the same key are published in the order of their
 --          transactions; without a key there is no order. headers: a JSON object, sent as text. event_id: the id by
 --          which consumers recognise a duplicate. If it is not given, the database makes one.
 -- Returns  one row: the row's id, and the event's id.

@@ -1,0 +1,10 @@
+"""The tools that make the manual and check it. They are for development, and not part of the installed package.
+
+    python -m manual reference    writes docs/api.md, docs/cli.md and docs/sql.md (`make docs`)
+
+    pages.py      the pages and their parts
+    reference/    makes the pages of the reference from the source
+
+Elsewhere: the pages of settings and metrics (supervisor/settings/document.py, supervisor/metrics/__main__.py); the
+tests (tests/manual/).
+"""

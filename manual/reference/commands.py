@@ -1,0 +1,114 @@
+"""Makes docs/cli.md from the objects that parse the command line and print `--help`.
+
+Always true: nothing is formatted by typer or rich, so the page does not depend on a terminal. The objects are those of
+the release of typer in constraints.txt.
+"""
+
+import inspect
+from collections.abc import Iterator
+from enum import Enum, EnumType
+from pathlib import Path
+from typing import Any, Final, Literal, get_args, get_origin
+
+import typer.main
+
+from manual.pages import anchor
+from manual.reference import markdown
+from supervisor.cli.app import app
+
+_INTRODUCTION: Final = """\
+Every command with its arguments and options, as `--help` shows them. [Commands](commands.md) says how to use them, and
+what their exit codes mean."""
+_EVERYWHERE: Final = ("--database", "--env-file")
+
+
+def commands() -> dict[str, Any]:
+    """Each command and each group of commands, by the words that call it, in the order of `--help`."""
+
+    def below(words: str, command: Any) -> Iterator[tuple[str, Any]]:
+        yield words, command
+        for name in command.list_commands(None) if hasattr(command, "commands") else ():
+            if not command.commands[name].hidden:
+                yield from below(f"{words} {name}", command.commands[name])
+
+    return dict(below("supervisor", typer.main.get_command(app)))
+
+
+def _help(command: Any) -> str:
+    return inspect.cleandoc(command.help or "").partition("\f")[0].replace("\b\n", "").replace("\\[", "[")
+
+
+def _value(parameter: Any) -> str:
+    """What stands for the value of *parameter* in a command line."""
+    if parameter.param_type_name == "argument":
+        return str(parameter.metavar or parameter.name.upper()).strip("[].")
+    kind = parameter.type_descriptor.annotation
+    if get_origin(kind) is list:
+        [kind] = get_args(kind)
+    if get_origin(kind) is Literal:
+        return "|".join(get_args(kind))
+    if isinstance(kind, EnumType):
+        return "|".join(one.value for one in kind.__members__.values())  # type: ignore[var-annotated]
+    return str(parameter.metavar or {int: "N", float: "NUMBER", Path: "PATH"}.get(kind, "TEXT"))
+
+
+def _usage(words: str, command: Any) -> str:
+    arguments = []
+    for one in command.params:
+        if one.param_type_name == "argument":
+            value = _value(one) + ("..." if one.nargs == -1 else "")
+            arguments.append(value if one.required else f"[{value}]")
+    return " ".join([words, "[OPTIONS]", *(["COMMAND"] if hasattr(command, "commands") else arguments)])
+
+
+def _row(parameter: Any) -> tuple[str, str]:
+    if parameter.param_type_name == "argument":
+        names = f"`{_value(parameter)}`"
+    else:
+        value = "" if parameter.is_flag or parameter.count else f" {_value(parameter)}"
+        names = ", ".join(f"`{name}{value}`" for name in [*parameter.opts, *parameter.secondary_opts])
+    said = [markdown.inline((parameter.help or "").replace("\\[", "["))]
+    declared = parameter.type_descriptor.parameter_info
+    least, most = declared.min, declared.max
+    if least is not None or most is not None:
+        said.append(
+            f"At most {most}." if least is None else f"At least {least}." if most is None else f"{least} to {most}."
+        )
+    default = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
+    if isinstance(parameter.show_default, str):
+        said.append(f"Default: {markdown.inline(parameter.show_default)}.")
+    elif parameter.show_default and isinstance(default, str | int | float) and default is not False and default != "":
+        said.append(f"Default: `{parameter.opts[0] if default is True else default}`.")
+    if parameter.envvar:
+        said.append(f"Variable: `{parameter.envvar}`.")
+    if parameter.required and parameter.param_type_name == "option":
+        said.append("Required.")
+    return names, " ".join(filter(None, said))
+
+
+def document() -> str:
+    """The text of docs/cli.md."""
+    (_, root), *others = commands().items()
+    rows = [
+        (f"[`{words}`](#{anchor(words)})", markdown.inline(_help(one).partition("\n\n")[0])) for words, one in others
+    ]
+    parts = [
+        _INTRODUCTION,
+        markdown.table(("command", "what it does"), rows),
+        "## Options of every command",
+        markdown.table(
+            ("option", "meaning"),
+            [*(_row(one) for one in root.params if one.opts[0] in _EVERYWHERE), ("`--help`", "Print the help.")],
+        ),
+        "These options stand alone, without a command:",
+        markdown.table(("option", "meaning"), [_row(one) for one in root.params if one.opts[0] not in _EVERYWHERE]),
+    ]
+    for words, command in others:
+        own = [one for one in command.params if not one.hidden and one.opts[0] not in _EVERYWHERE]
+        parts += [
+            f"{'#' * len(words.split())} `{words}`",
+            markdown.code("text", _usage(words, command)),
+            *markdown.paragraphs(_help(command), "text"),
+            markdown.table(("argument or option", "meaning"), map(_row, own)),
+        ]
+    return markdown.page("Command line", "the help of the commands", parts)

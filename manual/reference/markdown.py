@@ -1,0 +1,55 @@
+"""Turns the plain text of docstrings, help texts and SQL comments into Markdown."""
+
+import re
+import textwrap
+from collections.abc import Iterable, Sequence
+
+
+def page(title: str, source: str, parts: Iterable[str]) -> str:
+    """A whole page. *source* names what it is made from."""
+    note = f"<!-- `make docs` writes this page from {source}. Do not edit it. -->"
+    return "\n\n".join([f"# {title}", note, *filter(None, parts)]) + "\n"
+
+
+def inline(text: str) -> str:
+    """*text* in one line. What Markdown would take for markup is escaped, and the names of pages become links."""
+    pieces = re.split(r"(`[^`]*`)", " ".join(text.replace("``", "`").split()))
+    return "".join(piece if piece.startswith("`") else _plain(piece) for piece in pieces)
+
+
+def _plain(text: str) -> str:
+    text = text.replace("<", "&lt;").replace("[", r"\[").replace("]", r"\]").replace("__", r"\_\_")
+    text = re.sub(r"(?<![\w*])\*(\w+)\*(?![\w*])|\*", lambda found: f"`{found[1]}`" if found[1] else r"\*", text)
+    return re.sub(r"\bdocs/(([\w-]+)\.md(?:#[\w-]+)?)", r"[\2.md](\1)", text)
+
+
+def code(language: str, text: str) -> str:
+    """A code block."""
+    lines = textwrap.dedent(text).strip("\n")
+    return f"```{language}\n{lines}\n```"
+
+
+def paragraphs(text: str, language: str) -> list[str]:
+    """The paragraphs of *text*. An indented one is code in *language*, and one with `*` or `-` in front is a list."""
+    made: list[str] = []
+    for paragraph in re.split(r"\n{2,}", text.strip("\n")):
+        if paragraph.startswith("  "):
+            if made and made[-1].startswith("```"):
+                made[-1] = made[-1].removesuffix("```") + "\n" + code("", paragraph).removeprefix("```\n")
+            else:
+                made.append(code(language, paragraph))
+        elif paragraph:
+            before, *items = re.split(r"^[*-] ", paragraph, flags=re.MULTILINE)
+            made += filter(None, [inline(before), bullets(map(inline, items))])
+    return made
+
+
+def bullets(items: Iterable[str]) -> str:
+    """A list."""
+    return "\n".join(f"* {item}" for item in items)
+
+
+def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """A table, or nothing if there are no rows."""
+    lines = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in rows]
+    return "\n".join(["| " + " | ".join(head) + " |", "|" + "---|" * len(head), *lines]) if lines else ""

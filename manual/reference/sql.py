@@ -1,0 +1,167 @@
+"""Makes docs/sql.md: the functions, the view and the table on which programs may rely.
+
+A function is described by the comment above it in db/schema/functions/. Columns are described here, because released
+migrations never change. A test compares the whole page with the catalogue of a migrated database.
+"""
+
+import re
+import textwrap
+from collections.abc import Iterator
+from functools import cache
+from typing import Final
+
+from manual.reference import markdown
+from supervisor.db.schema.roles import FUNCTIONS as GRANTED
+from supervisor.db.statements import DEFAULT_SCHEMA, render, scripts
+
+_INTRODUCTION: Final = """\
+Programs in any language can add jobs and give commands with these functions. A call takes effect when its transaction
+commits. Give optional parameters by name, as in `priority => 5`. The schema is `supervisor` unless `SUPERVISOR_SCHEMA`
+names another.
+
+Later releases keep what is on this page. They may add parameters and columns at the end. The other functions and tables
+of the schema belong to pg-supervisor: you may look at the tables, but they can change with any release."""
+
+FUNCTIONS: Final = {
+    "Add jobs and events": ("enqueue", "enqueue_many", "enqueue_batch", "publish"),
+    "Talk to jobs": ("signal", "send", "await_results"),
+    "Commands for jobs": ("cancel_jobs", "retry_jobs", "answer_step", "release_order", "delete_job"),
+    "Queues and workers": ("pause_queue", "resume_queue", "set_queue", "unset_queue", "set_slots"),
+    "Schedules": (
+        "add_schedule", "remove_schedule", "pause_schedule", "resume_schedule", "run_schedule", "set_schedule",
+        "unset_schedule",
+    ),
+    "Outages": ("needs", "close_need", "open_need"),
+    "Keys and upgrades": ("key_usage", "beyond_previous"),
+}  # fmt: skip
+"""The functions that are promised to programs, by their section of the page."""
+
+_TIME: Final = "timestamptz"
+RELATIONS: Final = {
+    ("view", "jobs", "Every job that is kept, in any state."): (
+        ("id", "bigint", "The job's id."),
+        ("status", "text", "`queued`, `running`, `done`, `dead` or `cancelled`. A job that waits is `queued`."),
+        ("queue, kind", "text", "Its queue, and the name of its handler."),
+        ("priority", "smallint", "A smaller number runs sooner."),
+        ("run_at", _TIME, "When it is or was due."),
+        ("attempts, max_attempts", "integer", "How many attempts it has used, and how many it may use."),
+        ("crashes, max_crashes", "integer", "How often its process has died, and how often that may happen."),
+        ("suspect", "boolean", "It ran beside other jobs in a worker that died, and runs alone next."),
+        ("claims", "bigint", "How often a worker has claimed it. This is the fencing token of its run."),
+        ("locked_by", "text", "The worker that holds it."),
+        ("locked_until", _TIME, "When that worker's lease expires, unless it is renewed."),
+        ("unique_key", "text", "Its unique key."),
+        ("timeout", "interval", "How long one run may take, if the enqueue has set that. Null once it is done."),
+        ("created_at, started_at, finished_at", _TIME, "When it was enqueued, last started, and ended."),
+        ("reason", "text", "Why it is dead or cancelled."),
+        ("last_error", "text", "Its newest error."),
+        ("errors", "jsonb", "Its last ten errors at most, the oldest first."),
+        ("cancel_at", _TIME, "When it was asked to stop while it ran."),
+        ("payload, headers", "jsonb", "As they are stored. A done job has them only with `SUPERVISOR_KEEP_PAYLOAD`."),
+        (
+            "waits_for",
+            "text",
+            "`parents`, `order`, `concurrency`, `rate`, `need`, `sleep`, `signal`, `message` or `jobs`.",
+        ),
+        ("ordering_key, concurrency_key, rate_key", "text", "Its keys, while it is queued or running."),
+        ("progress", "real", "The fraction that its run has last given to `job.progress`."),
+        ("progress_note", "text", "The note that came with that fraction."),
+        ("progress_at", _TIME, "When the progress was stored."),
+        ("result_until", _TIME, "Until when its result is or was kept."),
+        ("fair_key", "text", "The key by which it takes turns in its queue."),
+        ("fair_weight", "smallint", "How many turns that key gets while others get one."),
+        ("tags", "text[]", "Its labels."),
+        ("finish_within", "interval", "How long after it was due it must be done."),
+    ),
+    ("table", "schedule", "Every cron entry. Read it freely, but change it only with the functions above."): (
+        ("name, kind", "text", "The name of the entry, and the kind of its jobs."),
+        ("cron, tz", "text", "When it is due, as its handler or its application defines it."),
+        ("missed", "integer", "How many missed ticks are fired later at most."),
+        ("queue, unique_key", "text", "Those of its jobs."),
+        ("priority, max_attempts, max_crashes", "integer", "Those of its jobs."),
+        ("payload, options", "jsonb", "The arguments of its jobs, and their other options."),
+        ("set_cron, set_tz", "text", "What an operator has set in place of `cron` and `tz`."),
+        ("set_missed", "integer", "What an operator has set in place of `missed`."),
+        ("set_at, paused_at", _TIME, "When an operator changed it, and when it was paused."),
+        ("set_by, paused_by", "text", "Who did that."),
+        ("retired_at", _TIME, "Since when no running supervisor declares it."),
+        ("revision", "bigint", "It grows with each change of when the entry is due."),
+        ("next_at", _TIME, "Its next tick. Null until a supervisor has computed that."),
+        ("plan_from", _TIME, "The time after which that tick will be."),
+        ("problem", "text", "Why the next tick cannot be computed."),
+        ("fired, skipped", "bigint", "How many of its ticks were fired, and how many were not."),
+        ("last_tick, last_at", _TIME, "The last tick that was fired, and when that happened."),
+        ("last_job", "bigint", "The job of that tick."),
+        ("created_at, updated_at", _TIME, "When the row was made, and when it was last changed."),
+        ("added_at", _TIME, "When an application added the entry. Null if a handler declares it."),
+    ),
+}
+"""For the sort, the name and the summary of a relation: the names, the type and the meaning of its columns."""
+
+#: The sections of a function's comment that concern its callers, with their titles on the page.
+_SECTIONS: Final = {
+    "Params": "Parameters", "Returns": "Returns", "Columns": "Returns", "Errors": "Errors", "When": "Takes effect",
+    "Steps": "For which steps",
+}  # fmt: skip
+
+
+@cache
+def _source() -> str:
+    texts = [text for name, text in scripts("schema/functions") if name != "999_replaced"]
+    return render("\n\n".join(texts), DEFAULT_SCHEMA).replace(f'"{DEFAULT_SCHEMA}".', f"{DEFAULT_SCHEMA}.")
+
+
+def declaration(name: str) -> tuple[str, list[str], str]:
+    """The comment above a function, its parameters, and what it returns."""
+    start = re.escape(f"create or replace function {DEFAULT_SCHEMA}.{name}(")
+    [(comment, parameters, returns)] = re.findall(
+        rf"((?:^--.*\n)+)^{start}((?s:.*?))\)\s+returns\s+((?s:.*?))\s+language", _source(), re.MULTILINE
+    )
+    each = re.findall(r"(?:'[^']*'|\[[^]]*\]|[^,])+", parameters)
+    return re.sub(r"(?m)^-- ?", "", comment), [" ".join(one.split()) for one in each], " ".join(returns.split())
+
+
+def _function(name: str) -> Iterator[str]:
+    comment, parameters, returns = declaration(name)
+    call = f"{DEFAULT_SCHEMA}.{name}({', '.join(parameters)})"
+    if len(call) > 88:
+        call = f"{DEFAULT_SCHEMA}.{name}(\n    " + ",\n    ".join(parameters) + "\n)"
+    yield f"### `{name}()`"
+    yield markdown.code("sql", f"{call}\n" + textwrap.fill(f"returns {returns}", 88, subsequent_indent="    "))
+    comment = re.sub(r"\s+\(\w+\.sql\)|\s+\(filled_key\)|\s+\(\w+ in [\w/]+\.py\)", "", comment)  # for maintainers
+    summary, *sections = re.split(r"(?m)^(?=[A-Z]\w+ +(?<=^.{9}))([A-Z]\w+) +", comment.removeprefix(f"{name}: "))
+    yield from markdown.paragraphs(_sentence(summary), "sql")
+    for title, text in zip(sections[::2], sections[1::2], strict=True):
+        if title == "Params":
+            yield from ("**Parameters:**", _parameters(text, [one.split()[0] for one in parameters]))
+        elif title in _SECTIONS:
+            yield f"**{_SECTIONS[title]}:** {markdown.inline(text)}"
+    yield "**[Roles](roles.md):** " + ", ".join(GRANTED[name]) + "."
+
+
+def _sentence(text: str) -> str:
+    return text[0].upper() + text[1:]
+
+
+def _parameters(text: str, names: list[str]) -> str:
+    """A list with a line for each `name: meaning` of *text*."""
+    one = f"(?:{'|'.join(names)})"
+    first, *rest = re.split(rf"(?:^|(?<=[.;] ))({one}(?:, {one})*)(?::|(?=, and the keys)) ?", " ".join(text.split()))
+    lines = [markdown.inline(first)] if first else []
+    for named, meaning in zip(rest[::2], rest[1::2], strict=True):
+        shown = ", ".join(f"`{name}`" for name in named.split(", "))
+        lines.append(shown + ("" if meaning.startswith(",") else ": ") + markdown.inline(meaning))
+    return markdown.bullets(lines)
+
+
+def document() -> str:
+    """The text of docs/sql.md."""
+    parts = [_INTRODUCTION]
+    for title, names in FUNCTIONS.items():
+        parts += [f"## {title}", *(part for name in names for part in _function(name))]
+    for (sort, name, summary), columns in RELATIONS.items():
+        rows = [
+            (", ".join(f"`{one}`" for one in names.split(", ")), f"`{kind}`", text) for names, kind, text in columns
+        ]
+        parts += [f"## The {sort} `{name}`", summary, markdown.table(("column", "type", "meaning"), rows)]
+    return markdown.page("SQL functions and views", "the comments in the SQL files", parts)

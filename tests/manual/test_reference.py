@@ -1,0 +1,82 @@
+"""The pages of the reference are current, and have all that the running product has."""
+
+import importlib
+import inspect
+import re
+
+import pytest
+
+from manual.pages import DOCS, README, anchor, anchors
+from manual.reference import PAGES, commands, markdown, python, sql
+from supervisor.cli.app import run
+from tests.support.database import Database
+
+
+def page(name: str) -> str:
+    return (DOCS / name).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_a_generated_page_is_current(name: str) -> None:
+    assert page(name).splitlines() == PAGES[name]().splitlines(), "run `make docs`"
+
+
+@pytest.mark.parametrize("path", [path for path in python.public() if path != "supervisor.django"])
+def test_the_page_has_each_name_of_a_module_as_it_is_imported(path: str) -> None:
+    """The page is made from the source. This finds what only exists at run time. Django's names need a project."""
+    module, text = importlib.import_module(path), page("api.md")
+    own = [name for name, one in vars(module).items() if getattr(one, "__module__", None) == path and name[0] != "_"]
+    for name in getattr(module, "__all__", own):
+        one = getattr(module, name)
+        assert inspect.ismodule(one) or f"[`{name}`](#" in text
+        if inspect.isclass(one) and name != "Settings":
+            entry = re.search(rf"^### class `(\w+\.)?{name}`\n.*?(?=^###? )", text, re.MULTILINE | re.DOTALL)
+            assert entry
+            members = [member for member in vars(one) if not member.startswith(("_", "model_"))]
+            assert [member for member in members if not re.search(rf"[`.]{member}[`(]", entry[0])] == [], name
+
+
+def test_no_two_headings_of_a_generated_page_have_one_anchor() -> None:
+    assert [one for name in PAGES for one in anchors(page(name)) if re.search(r"-\d+$", one)] == []
+
+
+def test_the_page_has_each_option_that_the_help_prints(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "400")
+    sections = {anchor(text.partition("\n")[0]): text for text in re.split(r"(?m)^#+ ", page("cli.md"))}
+    for words in commands.commands():
+        assert run([*words.split()[1:], "--help"], "supervisor") == 0
+        printed = set(re.findall(r"(?m)^\W{1,8}(--[a-z-]+)", capsys.readouterr().out))
+        assert "--help" in printed
+        text = sections.get(anchor(words), "") + sections["options-of-every-command"]
+        assert printed - set(re.findall(r"`(--[a-z-]+)", text)) == set(), words
+
+
+def test_the_page_of_sql_agrees_with_a_migrated_database(db: Database) -> None:
+    for name in (name for names in sql.FUNCTIONS.values() for name in names):
+        parameters = [one.split()[:2] for one in sql.declaration(name)[1]]
+        call = f"supervisor.{name}({', '.join(kind for _, kind in parameters)})"
+        [(names,)] = db.rows("select proargnames[1:pronargs] from pg_proc where oid = %s::regprocedure", [call])
+        assert (names or []) == [one for one, _ in parameters]
+    for (_, name, _), columns in sql.RELATIONS.items():
+        stored = db.rows(
+            "select attname::text, replace(format_type(atttypid, null), 'timestamp with time zone', 'timestamptz')"
+            " from pg_attribute where attrelid = %s::regclass and attnum > 0 and not attisdropped",
+            [f"supervisor.{name}"],
+        )
+        assert {one: kind for names, kind, _ in columns for one in names.split(", ")} == dict(stored)
+
+
+def test_each_function_that_a_page_calls_is_on_the_page_of_sql() -> None:
+    text = "".join(path.read_text(encoding="utf-8") for path in [README, *DOCS.glob("*.md")])
+    called = set(re.findall(r"\bsupervisor\.(\w+)\(", text)) - set(python.public()["supervisor"])
+    assert called - {name for names in sql.FUNCTIONS.values() for name in names} == set()
+
+
+def test_plain_text_is_not_taken_for_markup() -> None:
+    text = "Give *key* as <host>, a*b*c or [x], not `<a>*`.\nSee docs/order.md#keys."
+    assert (
+        markdown.inline(text)
+        == r"Give `key` as &lt;host>, a\*b\*c or \[x\], not `<a>*`. See [order.md](order.md#keys)."
+    )
