@@ -120,8 +120,7 @@ class _Parts:
             await worker_sql.work(house, _SCHEMA, **statement, acks=[run.ack() for run in sink.runs])
             clock.read("ack", server=True)
             counts.succeeded(sink.runs, time.monotonic())
-            for run in sink.runs:
-                board.free(run.entry)
+            board.free(*[run.entry for run in sink.runs])
             counts.flush()
             counts.settled()
             sink.runs.clear()

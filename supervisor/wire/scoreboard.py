@@ -42,11 +42,10 @@ from supervisor.wire.scoreboard_layout import (
     FLAGS,
     FLAGS_AT,
     HEADER,
-    JOINED,
-    JOINED_AT,
     KIND_BYTES,
     LEASE,
     MAGIC,
+    MARK,
     NEXT,
     OWED,
     PID,
@@ -87,9 +86,9 @@ class ScoreboardFull(RuntimeError):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `start`, `join`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
+    The worker calls `claim`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
     `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
-    The parent calls `create`, `read`, `called_at`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
+    The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
     `set_lease_until`, `set_flags` and `fault`.
     """
 
@@ -136,7 +135,7 @@ class Scoreboard:
 
     # -- The worker's side ------------------------------------------------------------------
 
-    def claim(self, job_id: int, token: int, kind: str, *, suspect: bool = False, queue: int = 0) -> int:
+    def claim(self, job_id: int, token: int, kind: str, suspect: bool = False, queue: int = 0) -> int:
         """Note a claimed job. Returns the index of its entry, which the other calls take."""
         try:
             index = self._free.popleft()
@@ -153,11 +152,12 @@ class Scoreboard:
         self._words[word] = self._sequence[index] = sequence
         return index
 
-    def start(self, index: int, deadline_ns: int = 0) -> bool:
+    def start(self, index: int, deadline_ns: int = 0, mark: int = 0) -> bool:
         """Note that the handler is about to run.
 
         Args:
             deadline_ns: When the parent kills this worker if the handler still runs (monotonic); 0 for never.
+            mark: Names its call in a stack (stack_marks.py).
 
         Returns:
             False if the parent has withdrawn this run. Another worker may have the job, so do not call the handler.
@@ -165,21 +165,19 @@ class Scoreboard:
         offset = HEADER + index * ENTRY
         word = offset >> 3
         sequence = self._sequence[index] + 2
-        self._words[word] = sequence - 1
+        words = self._words
+        words[word] = sequence - 1
         START.pack_into(self._map, offset + 40, monotonic_ns(), deadline_ns)
+        words[word + MARK] = mark
         self._phases[index] = 2
-        self._words[word] = self._sequence[index] = sequence
-        mark = (offset + WITHDRAWN) >> 3
-        token = self._words[mark + 1]
-        return not token or token != self._words[word + 3] or self._words[mark] != self._words[word + 2]
+        words[word] = self._sequence[index] = sequence
+        withdrawal = (offset + WITHDRAWN) >> 3
+        token = words[withdrawal + 1]
+        return not token or token != words[word + 3] or words[withdrawal] != words[word + 2]
 
     def set_deadline(self, index: int, deadline_ns: int) -> None:
         """Change what `start` has noted. It is one word, so any thread of the run may do this."""
         self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
-
-    def join(self, index: int, run: tuple[int, int], first: int) -> None:
-        """Note that this *run* (job id, token) is in one call with the run at the entry *first*."""
-        JOINED.pack_into(self._map, HEADER + index * ENTRY + JOINED_AT, *run, first)
 
     def progress(self, index: int) -> None:
         """Note that this run has stored the end of a step."""
@@ -211,14 +209,16 @@ class Scoreboard:
         self._phases[index] = 3
         self._words[word] = self._sequence[index] = sequence
 
-    def free(self, index: int) -> None:
-        """Free the entry: the job is settled or released, and this worker no longer holds it."""
-        word = (HEADER + index * ENTRY) >> 3
-        sequence = self._sequence[index] + 2
-        self._words[word] = sequence - 1
-        self._phases[index] = 0
-        self._words[word] = self._sequence[index] = sequence
-        self._free.appendleft(index)
+    def free(self, *indexes: int) -> None:
+        """Free these entries: their jobs are settled or released, and this worker no longer holds them."""
+        words, sequences, phases = self._words, self._sequence, self._phases
+        for index in indexes:
+            word = (HEADER + index * ENTRY) >> 3
+            sequence = sequences[index] + 2
+            words[word] = sequence - 1
+            phases[index] = 0
+            words[word] = sequences[index] = sequence
+        self._free.extendleft(indexes)
 
     @property
     def room(self) -> int:
@@ -330,10 +330,9 @@ class Scoreboard:
         found = (self._entry(index) for index in self.glance().started)
         return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
 
-    def called_at(self, entry: ScoreboardEntry) -> int:
-        """The index of the entry for which the handler of this run was called. In a batch, that is the first job's."""
-        job_id, token, first = JOINED.unpack_from(self._map, HEADER + entry.index * ENTRY + JOINED_AT)
-        return int(first) if (job_id, token) == (entry.job_id, entry.token) else entry.index
+    def mark(self, entry: ScoreboardEntry) -> int:
+        """The mark of the call in which this started run is."""
+        return self._words[((HEADER + entry.index * ENTRY) >> 3) + MARK]
 
     def read_header(self) -> ScoreboardSnapshot:
         """The same without entries. This is cheap even if the worker holds many jobs."""

@@ -20,7 +20,7 @@ Layout, little endian, offsets in bytes:
      120  128 bytes  error, UTF-8
      248  8 bytes    reason, ASCII, NUL padded
      256  <qQ        job id, token of the run that the parent has withdrawn (token 0: none); written by the parent
-     272  <qQQ       job id and token of a run in a batch, and the entry of the run whose call it shares
+     272  <Q         the mark of its call (stack_marks.py); the runs of a batch share one
     and after the last entry:
        0  16 KiB     faulthandler's traceback of a fatal error, NUL padded. It goes to this memory because the
                      log's pipe may be full, and the dying process would have to wait for it
@@ -74,8 +74,7 @@ START = struct.Struct("<QQ")  # from offset 40
 RETURN = struct.Struct("<dBB")  # from offset 56
 WHOLE = struct.Struct("<QB7xqqQQQdBBBBH2x48s128s8s")
 WITHDRAWN: Final = 256
-JOINED_AT: Final = 272
-JOINED = struct.Struct("<qQQ")
+MARK: Final = 272 >> 3  # in 8-byte words
 assert WHOLE.size == WITHDRAWN
 
 # Header fields, as indexes of 8-byte words.

@@ -132,7 +132,7 @@ class Executor:
         self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
         self.running: dict[RunKey, Run] = {}
         self._alone = False
-        self._one_ended = asyncio.Event()
+        self._all_ended = asyncio.Event()
         self._stopped = False
         self._sharing_slots = 0  # how many running jobs share the slot of another one, because a batch handler got both
         self._has_batches = any(handler.batch is not None for handler in handlers.values())
@@ -144,6 +144,8 @@ class Executor:
         self._resumes: asyncio.TimerHandle | None = None  # set while nothing starts because threads or memory are short
         self._repeats = LogThrottle(5.0)
         self._endings: set[asyncio.Task[None]] = set()
+        self._on_task_cut = self._task_cut  # bound once, not twice for each job
+        self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
 
@@ -228,9 +230,7 @@ class Executor:
             together = min(1 if one is None else one.batch or 1 for one in found)
             self._capacity.learn_batches(together, len(jobs), self.slots_used)
         claim, number = self._board.claim, self._counts.queue_number
-        runs = [
-            Run(job, claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number(job.queue))) for job in jobs
-        ]
+        runs = [Run(job, claim(job.id, job.token, job.kind, job.suspect, number(job.queue))) for job in jobs]
         if claim_sent < self._board.void_until:
             for run in runs:
                 self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
@@ -246,15 +246,19 @@ class Executor:
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
-        while (
-            self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots and not self._is_paused()
-        ):
+        while self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots:
+            if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, without a call for each job
+                return
             if time.monotonic() >= self._lease_until():
                 # The leases may have passed: start nothing until the parent has renewed them.
                 if self._recheck is None:
                     self._recheck = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
                 return
-            self._try_start(self._backlog.popleft())
+            run = self._backlog.popleft()
+            try:
+                self._start(run)
+            except Exception as error:  # only this job fails
+                self._not_started(run, error)
 
     def _is_paused(self) -> bool:
         return self._alone or self._stopped or self._resumes is not None
@@ -281,7 +285,10 @@ class Executor:
         elif self._stopped or not self._alone or self._resumes is not None or time.monotonic() >= self._lease_until():
             self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         else:
-            self._try_start(run)
+            try:
+                self._start(run)
+            except Exception as error:
+                self._not_started(run, error)
 
     async def wait_idle(self) -> None:
         """Wait until nothing runs."""
@@ -296,18 +303,9 @@ class Executor:
         try:
             async with asyncio.timeout(patience_s):
                 while self.running:
-                    self._one_ended.clear()
-                    await self._one_ended.wait()
+                    self._all_ended.clear()
+                    await self._all_ended.wait()
         except TimeoutError:
-            return False
-        return True
-
-    def _try_start(self, run: Run) -> bool:
-        """Start *run*; whether it runs now. If an error prevents the start, only this job fails."""
-        try:
-            self._start(run)
-        except Exception as error:
-            self._not_started(run, error)
             return False
         return True
 
@@ -378,19 +376,19 @@ class Executor:
             self._check_needs(run, handler)
         if not handler.is_async:
             self._threads.reserve()
-        self._begin(run, handler, timeout)
+        self._begin(run, handler, timeout, run)
         if handler.batch is not None:
             self._gather(run, handler, timeout)
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
-            calling = self._marked_async[run.entry](self, run, handler)
+            calling = self._marked_async[run.mark](self, run, handler)
             run.task = task = self._loop.create_task(calling, context=self._context_of_job())
-            task.add_done_callback(self._task_cut, context=self._clean_context)
+            task.add_done_callback(self._on_task_cut, context=self._clean_context)
         else:
             inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
             self._threads.submit(
-                partial(self._call_ended, run), inside, self._marked_plain[run.entry], call, run, handler
+                partial(self._call_ended, run), inside, self._marked_plain[run.mark], call, run, handler
             )
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
@@ -411,27 +409,27 @@ class Executor:
             try:
                 if self._needs.known:
                     self._check_needs(one, handler)
-                self._begin(one, handler, timeout)
+                self._begin(one, handler, timeout, run)
             except Exception as error:
                 self._not_started(one, error)
             else:
                 one.together = together
-                self._board.join(one.entry, one.key, run.entry)
                 together.append(one)
                 self._sharing_slots += 1
         self._backlog.extendleft(reversed(kept))
 
-    def _begin(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
-        """Note everywhere that *run* starts, just before its handler is called."""
+    def _begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
+        """Note everywhere that *run* starts, just before its handler is called for the run *first*."""
         run.handler = handler
         run.started = time.monotonic()
         deadline = math.inf if timeout is None else run.started + timeout
         if handler.signature.job_parameter is not None or self._hooks.around or handler.batch is not None:
             run.context = self._calls.context(run, None if timeout is None else deadline)
         self.running[run.key] = run
+        run.mark = self._free_marks.pop()
         self._capacity.moved_at = run.started
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
-        if not self._board.start(run.entry, 0 if timeout is None else to_ns(deadline + kill_after)):
+        if not self._board.start(run.entry, 0 if timeout is None else to_ns(deadline + kill_after), first.mark):
             raise _Withdrawn
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
@@ -456,7 +454,7 @@ class Executor:
         task = run.task
         self._clean_context.copy().run(self._returned, run)  # outside of this job's context: it may start the next job
         if task is not None:
-            task.remove_done_callback(self._task_cut)  # which saves the loop a callback for each job
+            task.remove_done_callback(self._on_task_cut)  # which saves the loop a callback for each job
 
     def _task_cut(self, task: asyncio.Task[None]) -> None:
         """Finish the run of a task that was cancelled before it began, or that had no memory to record its end."""
@@ -507,7 +505,8 @@ class Executor:
             took_s /= len(run.together)
             self._rest_of_batch_returned(run.together[1:])
         self._capacity.ended(took_s, run.ended)
-        self._one_ended.set()
+        if not self.running:
+            self._all_ended.set()
         self._sink.returned(run)
         self.fill()
 
@@ -535,7 +534,8 @@ class Executor:
         if run.timer is not None:
             run.timer.cancel()
             run.timer = None
-        self.running.pop(run.key, None)
+        if self.running.pop(run.key, None) is not None:
+            self._free_marks.append(run.mark)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
         """End a run whose handler never ran."""

@@ -97,7 +97,7 @@ class Invoker:
             if INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
-            arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
+            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
             if self._django.maybe_broken:
                 await self._django.close_broken()
             if self.hooks.around and run.context is not None:
@@ -108,7 +108,8 @@ class Invoker:
         except BaseException as error:
             outcome = await self.failed(run, error, span)
         self.ended(run, outcome)
-        span.end(outcome)
+        if span is not NO_SPAN:
+            span.end(outcome)
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
         """Call a plain handler; afterwards run.outcome is set."""
@@ -118,7 +119,7 @@ class Invoker:
             if INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
-            arguments = handler.bind(run.job.payload, run.context, self.hooks.made)
+            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
             close_stale_connections()
             if self.hooks.around and run.context is not None:
                 thread = HandlerThread(self._loop, run.wait_for)

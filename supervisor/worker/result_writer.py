@@ -47,6 +47,7 @@ _MOST: Final = 500
 _MOST_TURNS: Final = 30
 _MOST_RESULT_CHARS: Final = 1_000_000
 _AGAIN_S: Final = 10.0
+_SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
 
@@ -149,6 +150,8 @@ class ResultWriter:
             self._counts.settled()
         elif run.spent is not None:
             self._spent.append(run)
+        elif outcome is _SUCCESS and run.result is None:  # the usual end, without a further call
+            self._done.append(run)
         else:
             self._line_up(run, outcome)
 
@@ -446,8 +449,7 @@ class ResultWriter:
         self._counts.flush()
 
     def _forget(self, runs: list[Run]) -> None:
-        for run in runs:
-            self._board.free(run.entry)
+        self._board.free(*[run.entry for run in runs])
         self._counts.settled()
 
 

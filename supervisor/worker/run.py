@@ -23,7 +23,7 @@ import asyncio
 import math
 import time
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
+
+_SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
 
@@ -68,6 +70,7 @@ class Run:
         "key",
         "leaves",
         "lost",
+        "mark",
         "outcome",
         "owes",
         "programs",
@@ -89,6 +92,8 @@ class Run:
         self.key: RunKey = job.id, job.token
         self.entry = entry
         """The index of its entry on the scoreboard."""
+        self.mark = -1
+        """Names its call in a stack while it runs (wire/stack_marks.py)."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None
@@ -198,8 +203,9 @@ class Run:
             return self.leaves
         if self.stop_reason is not None:
             self.check_whole()
-        if self.returns is None:
-            return Outcome.done()
+        handler = self.handler
+        if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
+            return _SUCCESS  # the first test spares most jobs two calls
         if self.finished and not self.owes:
             if value is not None and self.result is None:
                 self.too_late = True

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.model.stacks import Position, Stack, for_error, gathered
 from supervisor.runtime import log
-from supervisor.wire.stack_marks import entry_of
+from supervisor.wire.stack_marks import mark_of
 from supervisor.worker.durable.branches import running
 from supervisor.worker.durable.rest import coroutine_frames, current_frames
 
@@ -47,7 +47,7 @@ class _Thread:
         walked = list(traceback.walk_stack(innermost))[::-1]
         self.positions = [_position(frame, line) for frame, line in walked]
         self.ident = ident
-        self.entry = next((entry for *_, name in self.positions if (entry := entry_of(name)) is not None), None)
+        self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
         self.owner = 0
         """The id of the run whose context it was given."""
         self.work = 0
@@ -98,8 +98,8 @@ def stacks_of(run: Run, loop: asyncio.AbstractEventLoop | None, *, since: float)
     awaited = {one for task in tasks for one in _work_behind(getattr(task, "_fut_waiter", None))}
     others = []
     for thread in census.threads:
-        if thread.entry != run.entry:
-            others += [thread] if thread.entry is None else []
+        if thread.mark != run.mark:
+            others += [thread] if thread.mark is None else []
         elif run.task is None and run.inner is None:
             found.insert(0, ("handler", thread.positions))
             awaited |= thread.awaits

@@ -63,8 +63,9 @@ async def work(
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
     """
-    latest = {ack.id: ack for ack in sorted(acks)}.values()
-    ids, tokens, took, tids = zip(*latest, strict=True) if acks else ((), (), (), ())
+    ids, tokens, took, tids = zip(*sorted(acks), strict=True) if acks else ((), (), (), ())
+    if len(set(ids)) < len(ids):
+        ids, tokens, took, tids = zip(*{ack.id: ack for ack in sorted(acks)}.values(), strict=True)
     found = await conn.fetch(
         prepared("work", schema),
         {

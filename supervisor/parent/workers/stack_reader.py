@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from supervisor.model.stacks import Position, Stack, from_data, gathered
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Scoreboard, ScoreboardEntry
-from supervisor.wire.stack_marks import entry_of
+from supervisor.wire.stack_marks import mark_of
 
 _STEP_S: Final = 0.005
 _DUMP_S: Final = 0.5
@@ -137,11 +137,11 @@ class StackReader:
         started = self._board.started()
         if not self._dump or all((one.job_id, one.token) != (entry.job_id, entry.token) for one in started):
             return None
-        marks = [next((at for *_, name in one if (at := entry_of(name)) is not None), None) for one in self._dump]
-        index = self._board.called_at(entry)
-        own = [("handler", one) for one, mark in zip(self._dump, marks, strict=True) if mark == index]
+        marks = [next((at for *_, name in one if (at := mark_of(name)) is not None), None) for one in self._dump]
+        wanted = self._board.mark(entry)
+        own = [("handler", one) for one, mark in zip(self._dump, marks, strict=True) if mark == wanted]
         unmarked = [("unknown", one) for one, mark in zip(self._dump, marks, strict=True) if mark is None]
-        on_loop = (one.job_id for one in started if self._dump_whole and one.index == marks[-1] != index)
+        on_loop = (one.job_id for one in started if self._dump_whole and self._board.mark(one) == marks[-1] != wanted)
         return Sighting(gathered(own + unmarked), True, next(on_loop, None))
 
 
