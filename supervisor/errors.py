@@ -389,21 +389,21 @@ class JobFailed(SupervisorError):
 
     The reasons are those that the log and `supervisor jobs show` give:
 
-        attempts      it has failed `max_attempts` times
-        crashes       it has killed its worker `max_crashes` times
-        cancel        it raised `Cancel`
-        no_retry      it raised an error that has None in `retry_on`
-        payload       its handler cannot take its payload
-        result        it returned a value that cannot be stored
-        deadline      it was not done within its `finish_within`
-        unknown_kind  it waited too long for a worker with a handler for its kind
-        no_key        it waited too long for a worker with its key of encryption
-        step          a step cannot be run, stored or matched with an earlier run (`InvalidStep`)
-        handled       it acted on the error of a step and then raised, so a retry would end in the same way
-        in_doubt      a step may or may not have happened; `supervisor jobs answer` says which
-        signal        it raised `SignalTimeout`
-        message       it raised `MessageTimeout`
-        jobs          it raised `JobsFailed`
+    * `attempts`: it has failed `max_attempts` times.
+    * `crashes`: it has killed its worker `max_crashes` times.
+    * `cancel`: it raised `Cancel`.
+    * `no_retry`: it raised an error that has None in `retry_on`.
+    * `payload`: its handler cannot take its payload.
+    * `result`: it returned a value that cannot be stored.
+    * `deadline`: it was not done within its `finish_within`.
+    * `unknown_kind`: it waited too long for a worker with a handler for its kind.
+    * `no_key`: it waited too long for a worker with its key of encryption.
+    * `step`: a step cannot be run, stored or matched with an earlier run (`InvalidStep`).
+    * `handled`: it acted on the error of a step and then raised, so a retry would end in the same way.
+    * `in_doubt`: a step may or may not have happened; `supervisor jobs answer` says which.
+    * `signal`: it raised `SignalTimeout`.
+    * `message`: it raised `MessageTimeout`.
+    * `jobs`: it raised `JobsFailed`.
 
     Attributes:
         job_id: The job's id.

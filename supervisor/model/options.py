@@ -320,6 +320,10 @@ class JobOptions(ScheduledOptions, total=False):
     Each key may name arguments of the job in braces, as in "tenant:{tenant_id}". A job that waits for its turn in a
     key, or for its parents, does not delay other jobs (docs/order.md).
 
+    An argument that was left out gives its default, and None gives an empty text. A key that would be empty is refused,
+    and one that gets too long is shortened and ends in a digest. No job is refused for its fair_key: braces that cannot
+    be filled stay, with a warning.
+
     Attributes:
         queue, unique_key: Texts.
         priority: -100..100; smaller runs sooner.
@@ -330,12 +334,14 @@ class JobOptions(ScheduledOptions, total=False):
         timeout: Seconds or a timedelta.
         headers: A mapping that is stored beside the payload.
         tags: Labels by which lists and commands find the job. It has those of its handler too: up to 32 together, each
-            of 1 to 100 characters without a comma.
+            of 1 to 100 characters without a comma, a control character or a space at its ends. Case matters.
         unique_states: The states in which a job holds its unique_key: of queued, running, done, dead and cancelled. The
-            default is the first two, and with unique_for the first three.
+            default is the first two, and with unique_for the first three. The last three need unique_for. A job that
+            has begun its steps counts as running, and one whose row was deleted as done. Without queued or running,
+            the key is in the table `unique_hold`, and not in the view `jobs`.
         unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
         start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
-            cancelled as expired.
+            cancelled as expired, and its unique_key is free again. After a reschedule the time counts anew.
         finish_within: The same for its end, with all waits and retries. If it is not done by then, it is stopped, and
             is dead with the reason "deadline". A retry counts the time anew, as does a reschedule before its first run.
         ordering_key: Jobs with the same key run one at a time, in the order in which they were enqueued.
