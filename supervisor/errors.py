@@ -44,7 +44,12 @@ class SupervisorError(Exception):
 
 
 class _Refused(SupervisorError, ValueError):
-    """Input was refused before any statement was sent. The caller's transaction is unchanged."""
+    """Input was refused before any statement was sent. The caller's transaction is unchanged.
+
+    Attributes:
+        field: The argument or option that was refused.
+        reason: What is wrong with it.
+    """
 
     _what: ClassVar[str]
 
@@ -103,7 +108,12 @@ class InvalidSchedule(_Refused):
 
 
 class _KindError(SupervisorError):
-    """The base of errors that concern one kind of jobs."""
+    """The base of errors that concern one kind of jobs.
+
+    Attributes:
+        kind: The kind of the handler or the job.
+        reason: What is wrong.
+    """
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(kind, reason)
@@ -158,7 +168,11 @@ class UniqueConflict(SupervisorError):
 
 
 class UnknownKind(SupervisorError):
-    """This worker has no handler for the job's kind, neither by name nor by alias."""
+    """This worker has no handler for the job's kind, neither by name nor by alias.
+
+    Attributes:
+        kind: The job's kind.
+    """
 
     def __init__(self, kind: str) -> None:
         super().__init__(kind)
@@ -275,6 +289,8 @@ class MessageRefused(SupervisorError):
 
     Attributes:
         reason: The job is done, dead, cancelled or unknown; or full: *most* messages wait for it already.
+        job_id: The id of the job.
+        most: How many messages may wait for one job.
     """
 
     def __init__(self, job_id: int, reason: str, most: int) -> None:
@@ -310,7 +326,13 @@ class StepTimeout(SupervisorError, TimeoutError):
 
 
 class FailedJob(NamedTuple):
-    """A gathered job that has failed. *status* is dead, cancelled, or gone if its record or its result is missing."""
+    """A gathered job that has failed.
+
+    Attributes:
+        id, kind: Those of the job.
+        status: dead or cancelled; or gone, if its record or its result is missing.
+        reason, error: Why it has ended, and its last error.
+    """
 
     id: int
     kind: str
@@ -351,7 +373,11 @@ class JobsFailed(SupervisorError):
 
 
 class JobUnknown(SupervisorError):
-    """No job has this id: it never existed, its transaction was not committed, or it was deleted since."""
+    """No job has this id: it never existed, its transaction was not committed, or it was deleted since.
+
+    Attributes:
+        job_id: The id that was asked for.
+    """
 
     def __init__(self, job_id: int) -> None:
         super().__init__(job_id)
@@ -366,7 +392,11 @@ class JobUnknown(SupervisorError):
 
 
 class StreamGone(JobUnknown):
-    """The streams of a job are no longer kept."""
+    """The streams of a job are no longer kept.
+
+    Attributes:
+        hours: For how long streams are kept after a job is done.
+    """
 
     def __init__(self, job_id: int, hours: int) -> None:
         super().__init__(job_id)
@@ -460,7 +490,12 @@ class CannotWait(SupervisorError, ValueError):
 
 
 class IllegalMove(SupervisorError):
-    """The event is not possible in the job's status."""
+    """The event is not possible in the job's status.
+
+    Attributes:
+        status, event: The job's status, and what was to happen to it.
+        allowed: The events that are possible in this status.
+    """
 
     def __init__(self, status: str, event: str, allowed: Sequence[str] = ()) -> None:
         super().__init__(status, event, tuple(allowed))
@@ -477,6 +512,9 @@ class LeaseLost(SupervisorError):
     """The run no longer holds its job: the lease expired, or the job was cancelled. Uncommitted work is rolled back.
 
     `job.transaction()` raises it at the end of its block. Do not catch it.
+
+    Attributes:
+        job_id: The id of the job.
     """
 
     def __init__(self, job_id: int) -> None:
@@ -533,7 +571,11 @@ class SessionClosed(SupervisorError):
 
 
 class SchemaMissing(SupervisorError):
-    """The schema is missing, or older than this release needs. The caller's transaction is aborted."""
+    """The schema is missing, or older than this release needs. The caller's transaction is aborted.
+
+    Attributes:
+        schema: Its name.
+    """
 
     def __init__(self, schema: str) -> None:
         super().__init__(schema)
@@ -573,7 +615,11 @@ class CitusUnsupported(SupervisorError):
 
 
 class NodeUnknown(SupervisorError, LookupError):
-    """`node_of` cannot name one node for the rows of *table*."""
+    """`node_of` cannot name one node for the rows of *table*.
+
+    Attributes:
+        table, reason: The table, and why it has no such node.
+    """
 
     def __init__(self, table: str, reason: str) -> None:
         super().__init__(table, reason)
@@ -585,7 +631,11 @@ class NodeUnknown(SupervisorError, LookupError):
 
 
 class SettingsInvalid(SupervisorError):
-    """At least one setting is invalid. `problems` lists all problems, one line each, without secrets."""
+    """At least one setting is invalid.
+
+    Attributes:
+        problems: All problems, one line each, without secrets.
+    """
 
     def __init__(self, problems: Sequence[str]) -> None:
         super().__init__(list(problems))
@@ -596,7 +646,11 @@ class SettingsInvalid(SupervisorError):
 
 
 class PlatformUnsupported(SupervisorError):
-    """`what` does not run on Windows. `remedy` says what to do instead."""
+    """This does not run on Windows.
+
+    Attributes:
+        what, remedy: What was tried, and what to do instead.
+    """
 
     def __init__(self, what: str, remedy: str) -> None:
         super().__init__(what, remedy)

@@ -121,6 +121,10 @@ class Added(NamedTuple):
     """The answer of `run_schedule`: a job's id, and whether the job was added.
 
     If it was not added, the id is that of the job that already holds the handler's unique key.
+
+    Attributes:
+        id: The id of the job.
+        created: Whether this call added it.
     """
 
     id: int

@@ -42,6 +42,8 @@ class JobStack:
     """Where a job is.
 
     Attributes:
+        id: The id of the job.
+        pid: The process id of its worker.
         status: That of the job. Only a running one has stacks.
         worker: The name of the worker that runs it.
         taken_at: When its supervisor answered.

@@ -30,7 +30,11 @@ _LONG: Final = 2.0  # a few runs do not show the longest one
 
 
 class Range(NamedTuple):
-    """A range of time in which something will happen, or has happened."""
+    """A range of time in which something will happen, or has happened.
+
+    Attributes:
+        earliest, latest: Its two ends.
+    """
 
     earliest: datetime
     latest: datetime

@@ -128,7 +128,11 @@ class Retry(Exception):
 
 
 class Snooze(Exception):
-    """Raise it to run again *after* seconds (or a timedelta); the attempt is given back."""
+    """Raise it to run again *after* seconds (or a timedelta); the attempt is given back.
+
+    Attributes:
+        after: The wait, in seconds.
+    """
 
     def __init__(self, after: timedelta | float) -> None:
         super().__init__(after)
@@ -163,7 +167,11 @@ class Unavailable(Exception):
 
 
 class Cancel(Exception):
-    """Raise it when no further attempt can help: the job is dead at once, with *reason* as its error."""
+    """Raise it when no further attempt can help: the job is dead at once, with *reason* as its error.
+
+    Attributes:
+        reason: Stored as the error.
+    """
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

@@ -21,6 +21,11 @@ def test_a_generated_page_is_current(name: str) -> None:
     assert page(name).splitlines() == PAGES[name]().splitlines(), "run `make docs`"
 
 
+def test_each_public_name_has_a_docstring() -> None:
+    """An attribute may also have a line under `Attributes:` in the docstring of its class."""
+    assert python.undocumented() == []
+
+
 @pytest.mark.parametrize("path", [path for path in python.public() if path != "supervisor.django"])
 def test_the_page_has_each_name_of_a_module_as_it_is_imported(path: str) -> None:
     """The page is made from the source. This finds what only exists at run time. Django's names need a project."""

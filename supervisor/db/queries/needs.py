@@ -26,6 +26,7 @@ class Need(NamedTuple):
     """Something that jobs need, and have lacked lately.
 
     Attributes:
+        name: As handlers write it in `needs`.
         state: "watched": some jobs have failed for lack of it, and all may run. "closed": jobs wait, and one at a time
             probes. "opening": it works again, and jobs are admitted in growing groups.
         since: When this state began.
