@@ -23,6 +23,12 @@ ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
 CONSTRAINTS: Final = str(ROOT / "constraints.txt")
 PSYCOPG2: Final = "psycopg2-binary==2.9.11"
+_DROP_DATABASE: Final = r"""supervisor database --psql <<'END'
+\set ON_ERROR_STOP on
+\set own :DBNAME
+\connect template1
+drop database :"own" with (force);
+END"""
 
 
 def run(*words: object, cwd: Path = ROOT) -> str:
@@ -144,6 +150,14 @@ class NewUser:
         )
         assert done.returncode == code, done.stdout + done.stderr
         return done
+
+    @contextmanager
+    def embedded_database(self) -> Iterator[None]:
+        """Drop the project's database after the block. Root's embedded server is outside of the home."""
+        try:
+            yield
+        finally:
+            self.types(_DROP_DATABASE)
 
     @contextmanager
     def running(self, command: str, *, until: str) -> Iterator[Iterator[str]]:
