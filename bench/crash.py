@@ -153,6 +153,8 @@ def _report(
             **figures,
             "rounds": rounds,
         },
+        headline=f"the jobs of a killed worker are queued again after {_ms(again['median'])} "
+        f"(p99 {_ms(again['p99'])}).",
     )
 
 

@@ -218,6 +218,8 @@ def _report(
         [table, made_of],
         chart,
         shown,
+        f"on an idle system, a handler starts {p50['service'].median:.2f} ms after the commit "
+        f"(p99 {p99['service'].median:.2f} ms).",
     )
 
 

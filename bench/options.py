@@ -126,7 +126,7 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
         if (least := ROWS[name].least)
     ]
     named = {name: words for name, words in _HEADLINES.items() if name in rounds} or {name: name for name in rounds}
-    rates = ", ".join(f"{readable(_median(rounds[name], 'rate'))} {words}" for name, words in named.items())
+    rates = [f"{readable(_median(rounds[name], 'rate'))} {words}" for name, words in named.items()]
     away = f", the database {delay_ms:g} ms away" if delay_ms else ""
     figures = {
         **ground.facts(),
@@ -139,5 +139,7 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
             for delay, found in runs.items()
         },
     }
-    line = f"options: {rates} a second ({options.processes} workers{away}; {ground.where()})"
-    return Report(line, figures, tables, None, shown)
+    line = f"options: {', '.join(rates)} a second ({options.processes} workers{away}; {ground.where()})"
+    either = ", or ".join(filter(None, [", ".join(rates[:-1]), rates[-1]]))
+    headline = f"each second, {options.processes} workers run {either}{away}."
+    return Report(line, figures, tables, None, shown, headline)

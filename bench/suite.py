@@ -15,7 +15,7 @@ import re
 import textwrap
 import time
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ HELP: Final = "run all benches (about an hour) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
-_HEADLINE: Final = re.compile(r"^\* \*\*([a-z]+)\*\*.*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
+_HEADLINE: Final = re.compile(r"^\* \[\w+\]\([^#]*#([a-z]+)\).*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
 _HERE: Final = Path(__file__).resolve().parent
 
 
@@ -115,7 +115,7 @@ def _write(
     template = (_HERE / "benchmarks.md.in").read_text()
     options.out.write_text(template.replace("{{sections}}", "\n\n".join(sections.values())))
     if options.readme:
-        options.readme.write_text(_with_headlines(options.readme.read_text(), plan["readme"]["benches"], reports))
+        options.readme.write_text(_with_headlines(options.readme.read_text(), plan["readme"], reports))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
         options.figures.write_text(json.dumps({"figures": everything, "failed": failed}, indent=2, default=str) + "\n")
@@ -126,18 +126,16 @@ def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
     return {found[1]: found[0].rstrip() for found in pattern.finditer(text)}
 
 
-def _with_headlines(readme: str, names: Sequence[str], reports: dict[str, Report]) -> str:
-    """*readme* with a line for each of these benches between its marks. It names the machine once, for all lines."""
+def _with_headlines(readme: str, titles: Mapping[str, str], reports: dict[str, Report]) -> str:
+    """*readme* with the headline of each bench in *titles* between its marks. Those not measured again stay."""
     before, began, rest = readme.partition(BEGIN)
     old, ended, after = rest.partition(END)
     if not (began and ended):
         raise SystemExit(f"--readme: the file has no marks {BEGIN} and {END}")
     lines = _parts(_HEADLINE, old)
-    for name, report in reports.items():
-        line = report.line.removeprefix(f"{name}: ")
-        line = re.sub(r"[;(,] ?[0-9]+ cores shared with [^)]*\)", ")", line).replace(" ()", "").replace(" )", "")
-        lines[name] = _wrapped(f"* **{name}**: {line}. `python -m bench {name}`", "  ")
-    return "\n".join([before + BEGIN, *(lines[name] for name in names if name in lines), END + after])
+    for name in titles.keys() & reports.keys():
+        lines[name] = _wrapped(f"* [{titles[name]}](docs/benchmarks.md#{name}): {reports[name].headline}", "  ")
+    return "\n".join([before + BEGIN, *(lines[name] for name in titles if name in lines), END + after])
 
 
 def _wrapped(text: str, indent: str = "") -> str:

@@ -88,10 +88,11 @@ class Report:
     """The result of a bench.
 
     Attributes:
-        line: The result in one line, for the README and the page of benchmarks.
+        line: The result in one line, for the page of benchmarks.
         figures: All measured values, as JSON data.
         tables, chart: The same values for readers.
         shown: The targets of this bench.
+        headline: The result in plain sentences, if suite.toml puts this bench into the README.
     """
 
     line: str
@@ -99,6 +100,7 @@ class Report:
     tables: Sequence[Table] = ()
     chart: Chart | None = None
     shown: Sequence[Shown] = ()
+    headline: str = ""
 
 
 def targets(report: Report) -> str:

@@ -172,7 +172,8 @@ def test_the_suite_makes_the_page_of_what_it_measured(
         "bench.tools.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared
     )
     page, readme = place / "page.md", place / "README.md"
-    readme.write_text(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: old\n  old figures\n{END}\nafter\n")
+    kept, idle = "* [Crash](docs/benchmarks.md#crash): kept\n", "* [Idle](docs/benchmarks.md#idle): "
+    readme.write_text(f"before\n{BEGIN}\n{kept}{idle}old\n  old figures\n{END}\nafter\n")
     page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## lab\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
     said = bench("all", "--small", "--only", "lab,shutdown,idle", "--peers", "none", *files)
@@ -191,9 +192,9 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     assert found["figures"].keys() == {"lab", "shutdown", "idle"}
     assert found["failed"] == {}
     short = readme.read_text()
-    assert short.startswith(f"before\n{BEGIN}\n* **drain**: kept\n* **idle**: ")
-    assert short.endswith(f" `python -m bench idle`\n{END}\nafter\n")
-    assert short.count("python -m bench") == 1, "lab and shutdown are on the page alone"
+    assert short.startswith(f"before\n{BEGIN}\n{kept}{idle}1 workers use ")
+    assert short.endswith(f"% of a core.\n{END}\nafter\n")
+    assert short.count("* [") == 2, "lab and shutdown are on the page alone"
     assert "old figures" not in short
     assert "cores shared" not in short
 
