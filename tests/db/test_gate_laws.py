@@ -93,11 +93,70 @@ def test_many_keys_pass_together_as_each_would_by_itself(db: Database, gate: str
 
 def test_a_worker_that_ends_jobs_of_more_keys_than_it_may_lock_leaves_the_rest_to_a_supervisor(db: Database) -> None:
     worker = Holder(db)
-    added = enqueue_many(worker.conn, [NewJob("k", ordering_key=f"k{n % 100}") for n in range(300)])
+    jobs = [NewJob("k", concurrency_key=f"k{n % 100}", concurrency_limit=1) for n in range(300)]
+    added = enqueue_many(worker.conn, jobs)
     assert look(worker.conn).looked == 100, "one note for each key"
     taken = worker.claim(300, acks=worker.claim(300).jobs).ids
     assert (len(taken), look(worker.conn).let_in) == (64, 36)
     assert let_in(db) == [job.id for job in added[100:200]]
+
+
+def test_a_worker_hands_on_any_number_of_ordering_keys_with_few_locks_and_one_write_of_each_job(db: Database) -> None:
+    worker = Holder(db)
+    added = enqueue_many(worker.conn, [NewJob("k", ordering_key=f"k{n % 100}") for n in range(190)])
+    look(worker.conn)
+    first = worker.claim(300).jobs
+    updates = "select pg_stat_get_xact_tuples_updated('supervisor.job'::regclass)"
+    with worker.conn.transaction():
+        [(before,)] = worker.conn.execute(updates)
+        assert worker.claim(300, acks=first).ids == [job.id for job in added[100:]]
+        assert worker.conn.execute(updates).fetchall() == [(before + 90,)]
+        locks = "select count(*) from pg_locks where pid = %s and locktype = 'advisory' and mode = 'ExclusiveLock'"
+        assert db.value(locks, [worker.conn.info.backend_pid]) == 64
+        late = enqueue_many(db.connect(), [NewJob("k", ordering_key="k99")])
+        assert look(db.connect()).let_in == 0, "the key looks held, and this look takes the note of the new job"
+    assert look(worker.conn).let_in == 1
+    assert worker.claim(300).ids == [late[0].id]
+
+
+@pytest.mark.parametrize("options", [{"ordering_key": "k{}"}, {"concurrency_key": "k{}", "concurrency_limit": 1}])
+def test_a_claim_takes_the_jobs_that_its_acks_admit_as_the_last_ones_of_their_lanes(
+    db: Database, options: dict[str, Any]
+) -> None:
+    rng, worker = random.Random(str(options)), Holder(db)
+    lanes = [Lane(queue, priority) for queue in "ab" for priority in (0, 5)]
+
+    def add(key: int | None, **more: Any) -> tuple[Lane, str, int]:
+        lane, kind = rng.choice(lanes), rng.choice(["k", "k", "k", "foreign"])
+        keys = {name: value.format(key) if name.endswith("key") else value for name, value in options.items()}
+        job = NewJob(kind, queue=lane.queue, priority=lane.priority, **({} if key is None else keys), **more)
+        return lane, kind, enqueue_many(worker.conn, [job])[0].id
+
+    for _ in range(400 if FULL else 40):
+        for key in range(5):
+            add(key)
+        look(worker.conn)
+        ends = worker.claim(100, lanes=lanes).jobs
+        next_ones = [add(key) for key in range(4)]
+        add(4, in_=3600)
+        due = [add(None) for _ in range(rng.choice([0, 0, 1, 3]))] + next_ones
+        mine, limit = rng.sample(lanes, rng.choice([1, 3, 4, 4])), rng.choice([1, 2, 100])
+
+        taken = worker.claim(limit, acks=ends, lanes=mine, foreign=["foreign"])
+
+        in_line = [job_id for lane in mine for its, kind, job_id in due if its == lane and kind == "k"]
+        assert taken.ids == in_line[:limit]
+        assert sorted(taken.ids + worker.claim(100, lanes=lanes).ids) == sorted(job_id for _, _, job_id in due)
+        db.execute("delete from supervisor.job; delete from supervisor.gated")
+
+
+def test_a_job_that_is_due_at_the_latest_time_does_not_start_when_it_gets_its_key(db: Database) -> None:
+    worker = Holder(db)
+    never = db.value("select supervisor.parked_at()")
+    enqueue_many(worker.conn, [NewJob("k", ordering_key="a"), NewJob("k", ordering_key="a", run_at=never)])
+    look(worker.conn)
+    assert worker.claim(5, acks=worker.claim(5).jobs).ids == []
+    assert (len(let_in(db)), worker.claim(5).ids) == (1, [])
 
 
 @own_db

@@ -92,12 +92,13 @@ def test_an_ack_commits_while_a_producer_is_not_committed(db: Database, keys: di
 
 @pytest.mark.parametrize("keys", KEYS, ids=["order", "concurrency"])
 def test_an_ack_while_the_gatekeeper_has_looked_and_not_committed(db: Database, keys: dict[str, object]) -> None:
-    """Its look saw the key held; the ack cannot have the key's lock, and leaves a note for the next look."""
+    """Its look saw the key held; the ack cannot have the key's lock. It hands an ordering_key on all the same, and
+    for a permit it leaves a note for the next look."""
     worker, job = held(db, **keys)  # type: ignore[arg-type]
     waiting = gated(worker.conn, **keys)  # type: ignore[arg-type]
     poller = db.connect(autocommit=False)
     assert look(poller).looked == 1
-    assert ack_and_claim(worker, job) == [], "it did not wait, and let nobody in"
+    assert ack_and_claim(worker, job) == ([waiting] if "order" in keys else []), "it did not wait"
     poller.commit()
     assert settled(db) == [waiting]
 

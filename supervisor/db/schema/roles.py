@@ -211,6 +211,8 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "lock_keys": _WORKER,
     "hold_row": _WORKER,
     "advance": _WORKER,
+    "unpark": _WORKER,
+    "claimable_parked": _WORKER,
     "note_arrivals": _WORKER,
     "in_line": _WORKER,
     "tell_let_in": _WORKER,

@@ -14,7 +14,8 @@
 --                  earlier statement than the one that checks the gate, and keeps it until its commit. It tries the
 --                  lock and never waits. If it does not get the lock, it leaves a note in its own transaction. So no
 --                  job is forgotten: if a check came too early to see an end or a new job, the note causes another
---                  check later.
+--                  check later. Only the job that holds an ordering_key may hand it on without the lock: all others
+--                  see the key held, before that commit and after it.
 --                  A transaction that changes a row of gated, or removes a link of a waiting job, must lock that job's
 --                  row. A transaction that admits jobs skips locked rows and leaves a note.
 --                  A transaction that changes a job, and may delete it later, must first lock its row `for update`.
@@ -62,38 +63,98 @@ begin
 end
 $fn$;
 
--- advance: move jobs that have passed a gate to their next gate, with a note, or into the queue. Internal.
+-- advance: move jobs that have passed a gate to their next gate, with a note, or admit them. Internal.
 --
 -- Params   p_ids: the caller has locked their rows, and their keys of p_from. p_rows: where it has read their rows of
 --          gated. A row that has changed since, before the job was locked, is left alone. p_at: the earliest start of
 --          each job; null: now.
--- Returns  moved: the jobs that have left the gate. let_in: those of them that were admitted. The caller sends the
---          wake-ups (tell_let_in).
+-- Returns  moved: the jobs that have left the gate. let_in: those of them that were admitted. Those that are due are
+--          still parked: before its commit the caller claims them or calls unpark, and sends the wake-ups (tell_let_in).
 create or replace function {schema}.advance(p_from integer, p_ids bigint[], p_rows tid[], p_at timestamptz[],
                                             out moved bigint[], out let_in bigint[])
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now  timestamptz := clock_timestamp();
-    v_fair bigint[];
+    v_now   timestamptz := clock_timestamp();
+    v_later bigint[];
+    v_at    timestamptz[];
 begin
     with passed as (
         update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key), turn = null
           from (select unnest(p_ids), unnest(p_rows), unnest(p_at)) as a (id, tid, at)
          where g.ctid = a.tid and g.job_id - a.id = 0
-        returning g.job_id, g.gate, greatest(v_now, g.due_at, a.at) as due_at, g.fair_key),
-    admitted as (
-        update {schema}.job j set run_at = p.due_at
-          from passed p
-         cross join lateral (select x.ctid from {schema}.job x where x.id = p.job_id and x.lease is null offset 0) own
-         where p.gate is null and j.ctid = own.ctid)
+        returning g.job_id, g.gate, case when g.gate is null then greatest(g.due_at, a.at) end as due_at)
     select coalesce(array_agg(p.job_id), '{}'), coalesce(array_agg(p.job_id) filter (where p.gate is null), '{}'),
-           array_agg(p.job_id) filter (where p.gate is null and p.fair_key is not null)
-      into moved, let_in, v_fair from passed p;
+           array_agg(p.job_id) filter (where p.due_at > v_now), array_agg(p.due_at) filter (where p.due_at > v_now)
+      into moved, let_in, v_later, v_at from passed p;
+    if v_later is not null then
+        -- A job that is due at the latest possible time must not look parked.
+        perform {schema}.unpark(v_later, array(select least(unnest, {schema}.parked_at() - interval '1 microsecond') from unnest(v_at)));
+    end if;
     if cardinality(let_in) < cardinality(moved) then
         perform {schema}.note_arrivals(moved);
     end if;
+end
+$fn$;
+
+-- unpark: give admitted jobs their places in their lanes, if they are still parked. Internal; the caller has locked them.
+--
+-- Params   p_at: when each job is due; null: now.
+create or replace function {schema}.unpark(p_ids bigint[], p_at timestamptz[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now  timestamptz := clock_timestamp();
+    v_fair bigint[];
+begin
+    with placed as (
+        update {schema}.job j set run_at = coalesce(a.at, v_now)
+          from (select unnest(p_ids), unnest(p_at)) as a (id, at)
+         cross join lateral (select x.ctid from {schema}.job x where x.id = a.id offset 0) own
+         where j.ctid = own.ctid and j.lease is null and (j.run_at = {schema}.parked_at()) is true  -- so that no index fits
+        returning j.id, j.fair_key)
+    select array_agg(p.id) into v_fair from placed p where p.fair_key is not null;
     if v_fair is not null then
         perform {schema}.take_turns(v_fair);
+    end if;
+end
+$fn$;
+
+-- claimable_parked: the admitted jobs that a claim can take while they are still parked. Internal.
+--
+-- To unpark a job and then to claim it writes its row twice. But a claim that takes parked jobs after the rows of its
+-- lanes must take what it would have taken otherwise. That is so if the best lane of these jobs is the last one in which
+-- any job is due, and if no job of them takes turns.
+-- Params   p_ids: as advance has returned them. The others: the lanes and times of the claim, as in work.
+-- Returns  the lane and the row of each job, in the order in which to claim them; null: unpark the jobs first.
+-- Index    job_pkey and job_lane, by the planner settings of the caller.
+create or replace function {schema}.claimable_parked(
+    p_ids bigint[], p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_foreign text[],
+    p_floor timestamptz, p_now timestamptz, out lanes integer[], out tids tid[]
+) language plpgsql as $fn$
+declare
+    v_fair boolean;
+begin
+    select array_agg(a.lane), array_agg(a.ctid), bool_or(a.fair) into lanes, tids, v_fair
+      from (select j.ctid, j.fair_key is not null as fair, j.lane
+              from (select j.id, j.ctid, j.kind, j.lease, j.run_at, j.fair_key,
+                           array_position(array(select unnest(p_priorities)::text || ' ' || unnest(p_queues)),
+                                          j.priority::text || ' ' || j.queue) as lane
+                      from {schema}.job j where j.id = any (p_ids) offset 0) j
+             where j.lane is not null and j.lease is null and j.run_at = {schema}.parked_at() and j.kind <> all (p_foreign)
+             order by j.lane, j.id) a;
+    if lanes[1] < cardinality(p_queues) and not v_fair then
+        perform from unnest(p_queues[lanes[1] + 1:], p_priorities[lanes[1] + 1:], p_mark_at[lanes[1] + 1:], p_mark_id[lanes[1] + 1:])
+                     as l (queue, priority, at, id)
+          cross join lateral (
+                select from {schema}.job j
+                 where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= p_now
+                   and (j.run_at, j.id + 0) >= (least(l.at, p_floor), case when l.at < p_floor then l.id else 0 end)
+                   and j.kind <> all (p_foreign)
+                 order by j.run_at, j.id + 0 limit 1) low
+          limit 1;
+    end if;
+    if v_fair or lanes[1] < cardinality(p_queues) and found then
+        lanes := null;
+        tids := null;
     end if;
 end
 $fn$;
@@ -307,12 +368,13 @@ $fn$;
 --
 -- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs at once. It is false if the
 --          transaction may stay open for long, because it would keep the locks of the keys.
--- Returns  the ids that were admitted. The caller sends the wake-ups (tell_let_in).
+-- Returns  the ids that were admitted, as advance does.
 -- Locks    keys are only tried, at most 64 of each gate per call, because the server's table of locks has a fixed size.
 create or replace function {schema}.run_ended(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
     v_orders        text[];
+    v_held          boolean;  -- each job held its ordering_key: none was run while it waited
     v_concurrencies text[];
     v_rated         {schema}.gated[];
     v_mine          text[];
@@ -320,20 +382,17 @@ declare
     v_in            bigint[] := '{}';
 begin
     with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.*)
-    select array_agg(g.ordering_key) filter (where g.ordering_key is not null),
+    select array_agg(g.ordering_key) filter (where g.ordering_key is not null), bool_and(g.gate is null),
            array_agg(distinct g.concurrency_key) filter (where g.concurrency_key is not null),
            array_agg(g::{schema}.gated) filter (where g.rate_key is not null)
-      into v_orders, v_concurrencies, v_rated from gone g;
+      into v_orders, v_held, v_concurrencies, v_rated from gone g;
     if v_rated is not null then
         perform {schema}.keep_starts(v_rated, p_ids, p_started);
     end if;
     perform {schema}.steps_ended(p_ids);
-    if p_hand_on and v_orders is not null then
-        v_mine := {schema}.lock_keys({order_gate}, v_orders[1:64]);
-        v_in := {schema}.pass_order(v_mine);
-        foreach v_key in array v_mine loop
-            v_orders := array_remove(v_orders, v_key);
-        end loop;
+    if p_hand_on and v_orders is not null and v_held then
+        v_in := {schema}.pass_order(v_orders, {schema}.lock_keys({order_gate}, v_orders[1:64]));
+        v_orders := null;
     end if;
     if p_hand_on and v_concurrencies is not null then
         v_mine := {schema}.lock_keys({concurrency_gate}, v_concurrencies[1:64]);

@@ -1,32 +1,40 @@
 -- The gates of an ordering_key and of a concurrency_key. What holds for all gates: 046_gate.sql.
 
--- pass_order: admit the next job of each ordering_key that no job holds. The caller has locked the keys.
+-- pass_order: admit the next job of each ordering_key that no job holds.
 --
+-- Params   p_locked: those of p_keys that the caller has locked. It has ended the jobs that held the others. If no job
+--          waits for such a key, one may be on its way, so a note causes another check.
 -- Order    by id, among the committed jobs. A job holds the key if it is admitted, if it is at a later gate, or if it
 --          is dead and keeps the key.
--- Returns  the ids that were admitted, here and in the next functions. If the next job's row is locked, no other job
---          may go before it; a note causes another check.
+-- Returns  the ids that were admitted, as advance does, here and in the next functions. If the next job's row is locked,
+--          no other job may go before it; a note causes another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
-create or replace function {schema}.pass_order(p_keys text[]) returns bigint[]
+create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     v_keys   text[];
     v_ids    bigint[];
     v_rows   tid[];
+    v_unsure text[];
     v_passed record;
 begin
-    select array_agg(k.key), array_agg(w.job_id),
+    select array_agg(k.key) filter (where w.job_id is not null), array_agg(w.job_id) filter (where w.job_id is not null),
            array_agg((select w.ctid from {schema}.job j where j.id = w.job_id for no key update skip locked))
-      into v_keys, v_ids, v_rows
+               filter (where w.job_id is not null),
+           array_agg(k.key) filter (where w.job_id is null and k.key <> all (p_locked))
+      into v_keys, v_ids, v_rows, v_unsure
       from unnest(p_keys) as k (key)
-     cross join lateral (
+      left join lateral (
            select g.job_id, g.ctid from {schema}.gated g
             where g.ordering_key = k.key and g.gate = {order_gate}
               and not exists (
                   select from {schema}.gated h
                    where h.ordering_key = k.key
                      and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)))
-            order by g.job_id limit 1) w;
+            order by g.job_id limit 1) w on true;
+    if v_unsure is not null then
+        perform {schema}.freed(v_unsure, null);
+    end if;
     if v_ids is null then
         return '{}';
     end if;

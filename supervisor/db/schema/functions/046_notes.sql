@@ -83,7 +83,7 @@ begin
         end if;
         continue when v_got = '{}';
         case v_gate
-            when {order_gate} then v_in := v_in || {schema}.pass_order(v_got);
+            when {order_gate} then v_in := v_in || {schema}.pass_order(v_got, v_got);
             when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_got);
             when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_got);
             when {parents_gate} then
@@ -95,6 +95,9 @@ begin
                 end loop;
         end case;
     end loop;
+    if v_in <> '{}' then
+        perform {schema}.unpark(v_in, null);
+    end if;
     if {step_gate} = any (v_gates) then
         perform {schema}.cancel_unwanted(array(
             select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)

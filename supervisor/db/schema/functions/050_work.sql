@@ -62,8 +62,8 @@ $fn$;
 -- Limits   The lanes of a paused queue are left out. The lanes of a queue with a limit are read by themselves, while
 --          this transaction holds the queue's permits. All other queues only pay for one look at an index, which is
 --          usually empty, and for a shared lock (045_queue.sql explains it).
--- Gates    The next job of an acknowledged job's key is admitted before the claim, so that this claim can take it
---          (046_gate.sql).
+-- Gates    The next job of an acknowledged job's key is admitted before the claim, so that this claim can take it,
+--          often while it is still parked (046_gate.sql).
 -- Speed    There are many claims of a few jobs, and callers wait for most of them. Each plpgsql expression takes about
 --          a microsecond per call. So expressions that only acknowledgements need, or only queues with settings, are
 --          evaluated only then.
@@ -123,6 +123,9 @@ declare
     v_gated   bigint[];                    -- the acknowledged jobs that had gates
     v_started timestamptz[];               -- and when they were claimed
     v_let_in  bigint[];                    -- jobs that were admitted after them
+    v_parked  record;
+    v_rows    tid[];                       -- those of them that the claim takes while they are parked,
+    v_of      integer[];                   -- and their lanes
     -- for queues with settings
     v_set     text[];                      -- the queues in this call that have settings
     v_capped  text[];                      -- those of them with a limit
@@ -254,6 +257,19 @@ begin
         p_mark_at[p_backlog] := v_start.at;
         p_mark_id[p_backlog] := v_start.id;
     end if;
+    if v_let_in <> '{}' then
+        if v_set is null then
+            v_parked := {schema}.claimable_parked(v_let_in, p_queues, p_priorities, p_mark_at, p_mark_id, p_foreign, v_floor, v_now);
+            v_rows := v_parked.tids;
+            v_of := v_parked.lanes;
+        end if;
+        if v_rows is null then
+            perform {schema}.unpark(v_let_in, null);
+            v_now := clock_timestamp();
+        else
+            v_last := v_of[1];
+        end if;
+    end if;
     while v_room > 0 loop
         if v_set is not null then
             v_queue := v_limited[v_first];
@@ -317,8 +333,8 @@ begin
             for lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s, created_at, run_at,
                 mark_at, mark_id, tid in
                 with picked as materialized (
-                    select l.ord::integer + v_first - 1 as lane, low.run_at as mark_at, low.id as mark_id, due.tid,
-                           row_number() over () as turn
+                    select x.*, row_number() over () as turn from (
+                    select l.ord::integer + v_first - 1 as lane, low.run_at as mark_at, low.id as mark_id, due.tid
                       from unnest(v_queues[v_first:v_last], p_priorities[v_first:v_last], p_mark_at[v_first:v_last],
                                   p_mark_id[v_first:v_last]) with ordinality as l (queue, priority, at, id, ord)
                      -- The lane's mark is its first unclaimed row, locked or not, that this worker can run.
@@ -335,10 +351,14 @@ begin
                               and (j.run_at, j.id + 0) >= (low.run_at, low.id) and j.kind <> all (p_foreign)
                             order by j.run_at, j.id + 0 limit v_room
                               for no key update skip locked) due
+                     union all
+                    -- A parked job moves the mark only to the look-back, like a lane that has no jobs.
+                    select a.lane, greatest(p_mark_at[a.lane], nullif(v_floor, v_now), 'epoch'), p_mark_id[a.lane], a.tid
+                      from (select unnest(v_of), unnest(v_rows)) as a (lane, tid)) x
                      limit v_room)
                 update {schema}.job j
                    set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now,
-                       had_slot = p.turn <= p_slots - v_claimed
+                       had_slot = p.turn <= p_slots - v_claimed, run_at = least(j.run_at, v_now)
                   from picked p
                  where j.ctid = p.tid
                 returning p.lane, j.id, j.claims, j.kind, j.payload::text, j.headers::text, j.attempts, j.max_attempts, j.crashes,
@@ -412,6 +432,10 @@ begin
     end if;
 
     if v_let_in is not null and not v_let_in <@ coalesce(v_ids, '{}') then
+        v_let_in := array(select unnest(v_let_in) except select unnest(v_ids));
+        if v_rows is not null then
+            perform {schema}.unpark(v_let_in, null);
+        end if;
         perform {schema}.tell_let_in(v_let_in);
     end if;
     lane := null;
