@@ -1,9 +1,11 @@
 """The tools that make the manual and check it. They are for development, and not part of the installed package.
 
     python -m manual reference    writes docs/api.md, docs/cli.md and docs/sql.md (`make docs`)
+    python -m manual site         builds the site into build/site (`make site`)
 
     pages.py      the pages and their parts
     reference/    makes the pages of the reference from the source
+    site/         builds the site
 
 Elsewhere: the pages of settings and metrics (supervisor/settings/document.py, supervisor/metrics/__main__.py); the
 tests (tests/manual/).

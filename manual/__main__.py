@@ -1,8 +1,9 @@
 """`python -m manual`: see the docstring of the package."""
 
 import argparse
+import sys
 
-from manual.pages import DOCS
+from manual.pages import DOCS, ROOT
 
 
 def reference() -> None:
@@ -14,8 +15,19 @@ def reference() -> None:
         print(f"wrote {DOCS / name}")
 
 
+def site() -> None:
+    """Build the site into build/site."""
+    from manual.site import DeadLink, build
+
+    try:
+        build(ROOT, ROOT / "build" / "site")
+    except DeadLink as error:
+        sys.exit(str(error))
+    print("The site is in build/site. To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site")
+
+
 if __name__ == "__main__":
-    commands = {command.__name__: command for command in (reference,)}
+    commands = {command.__name__: command for command in (reference, site)}
     parser = argparse.ArgumentParser(prog="python -m manual")
     parser.add_argument("command", choices=commands)
     commands[parser.parse_args().command]()

@@ -3,15 +3,50 @@
 import re
 from collections import Counter
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 DOCS: Final = ROOT / "docs"
 README: Final = ROOT / "README.md"
+INDEX: Final = DOCS / "index.md"
+
+#: The pages that `make docs` and `make bench` write.
+GENERATED: Final = ("api.md", "benchmarks.md", "cli.md", "metrics.md", "settings.md", "sql.md")
 
 FENCE: Final = re.compile(
     r"^(?P<indent> *)(?P<marks>`{3,})(?P<info>[^`\n]*)\n(?P<code>.*?)^ *(?P=marks)$", re.MULTILINE | re.DOTALL
 )
+
+
+class Block(NamedTuple):
+    """A code block. *words* are those behind its language in the first line, and *line* is the number of that line."""
+
+    language: str
+    words: tuple[str, ...]
+    code: str
+    line: int
+
+    @classmethod
+    def of(cls, fence: re.Match[str]) -> "Block":
+        """The block that FENCE has found."""
+        language, *words = fence["info"].split() or [""]
+        code = re.sub(rf"(?m)^{fence['indent']}", "", fence["code"])
+        return cls(language, tuple(words), code, fence.string.count("\n", 0, fence.start()) + 1)
+
+    @property
+    def file(self) -> str | None:
+        """The name of the file that it shows, if it has one."""
+        return next((word for word in self.words if "." in word), None)
+
+
+def written() -> list[Path]:
+    """The README and the pages of docs/ that people write."""
+    return [README, *(page for page in sorted(DOCS.glob("*.md")) if page.name not in GENERATED)]
+
+
+def blocks(page: Path) -> list[Block]:
+    """The code blocks of *page*, in their order."""
+    return [Block.of(fence) for fence in FENCE.finditer(page.read_text(encoding="utf-8"))]
 
 
 def prose(text: str) -> str:
