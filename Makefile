@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test check lowest portable chaos mixer bench docs site lock release clean deploy-tools
+.PHONY: help demo run test check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -28,6 +28,7 @@ help: ## Show this list
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"
 	@echo "make site    build the manual as a site with search, into build/site; a dead link fails it"
+	@echo "make words   count the words of each page, and compare the sums with their limits"
 	@echo "make lock    write constraints.txt anew"
 	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"
 	@echo "make clean   remove .venv, those of peers and tools, and caches"
@@ -116,6 +117,10 @@ docs:
 site:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m manual site
+
+words:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m manual words
 
 lock:
 	@sh scripts/lock.sh

@@ -26,8 +26,15 @@ def site() -> None:
     print("The site is in build/site. To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site")
 
 
+def words() -> None:
+    """Print how long the manual is."""
+    from manual.words import report
+
+    print(report())
+
+
 if __name__ == "__main__":
-    commands = {command.__name__: command for command in (reference, site)}
+    commands = {command.__name__: command for command in (reference, site, words)}
     parser = argparse.ArgumentParser(prog="python -m manual")
     parser.add_argument("command", choices=commands)
     commands[parser.parse_args().command]()
