@@ -7,6 +7,7 @@ Always true: an expected failure prints one line on stderr and sets its exit cod
 prints a traceback. An address given as an option does not stay on the command line, where `ps` shows it to every user.
 """
 
+import inspect
 import io
 import os
 import sys
@@ -153,19 +154,24 @@ keys.command()(key_commands.reencrypt)
 app.add_typer(keys)
 
 
+def _help_of(function: Callable[..., Any] | None) -> str:
+    """The docstring with each paragraph on one line. Typer would keep its line ends, also on a narrow terminal."""
+    return "\n\n".join(" ".join(paragraph.split()) for paragraph in (inspect.getdoc(function) or "").split("\n\n"))
+
+
 def _complete() -> None:
-    """Give each command its section of the help, and the option --env-file."""
+    """Give each command its help, its section of the list of commands, and the option --env-file."""
     section = {name: title for title, names in _SECTIONS.items() for name in names}
     for one in app.registered_commands:
         assert one.callback is not None
         one.rich_help_panel = section[one.name or one.callback.__name__]
-        one.cls = CommandWithEnvFile
+        one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
     for group in app.registered_groups:
         assert group.typer_instance is not None
         group.rich_help_panel = section[str(group.typer_instance.info.name)]
         group.cls = GroupWithEnvFile
         for one in group.typer_instance.registered_commands:
-            one.cls = CommandWithEnvFile
+            one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
 
 
 _complete()

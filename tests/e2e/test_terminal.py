@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -162,6 +163,15 @@ def test_the_help_groups_the_commands(tmp_path: Path) -> None:
     order = ["─ Run jobs", "│ run ", "─ Look at them", "│ status ", "│ jobs ", "─ Control them", "│ queues "]
     assert sorted(order, key=text.index) == order
     assert "─ Commands" not in text
+
+
+def test_the_paragraphs_of_a_help_fill_their_lines(tmp_path: Path) -> None:
+    with Terminal(["check", "--help"], tmp_path, {}) as terminal:
+        assert terminal.ends() == exit_codes.OK
+        lines = [line.strip() for line in terminal.text.partition("╭")[0].splitlines()]
+    inner = [line for line, following in pairwise(lines) if line and following]
+    assert len(inner) > 5
+    assert [line for line in inner if len(line) < 60] == []
 
 
 def test_tables_fit_80_columns_and_keep_ids_and_names_whole(db: Database, tmp_path: Path) -> None:
