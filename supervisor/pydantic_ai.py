@@ -181,6 +181,9 @@ def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
 
     If the value of a tool has more than 16 MiB or no JSON form, the job is dead, and the tool is not called again.
 
+    The agents may be called by `run`, `run_stream`, `run_stream_events` or `iter`. The start of each run is a step too,
+    such as `shop__run` for the agent `shop`. An answer that a fallback rejects is taken back from the stream.
+
     Args:
         stream: The name of a stream of the job, which gets the text of the models' answers as it comes. Arguments of
             tools, structured output and thinking are not written. Give each run its own if they go side by side.

@@ -25,6 +25,9 @@ def supervisor_service(*, migrate: bool = False, start_timeout_s: float = 30.0, 
     Ctrl-C and SIGTERM go to the application only, and the service logs to its stderr. If the application is killed,
     the service lets running jobs finish and ends. If the service is killed, it is started again.
 
+    `uvicorn --reload` restarts the service with the application. The start fails if the database cannot be reached
+    within *start_timeout_s*.
+
     Args:
         migrate: Create or upgrade the schema first, as `supervisor run --migrate` does.
         start_timeout_s: How long the start may take.

@@ -49,8 +49,20 @@ def check(
 ) -> None:
     """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems.
 
-    With --json, the field `check` names the sort of each finding. The problems are kind, payload, key, step, order,
-    error and unchecked. The warning is unknown. The notes are agent, former and skipped.
+    With --json, the field `check` names the sort of each finding.
+
+    Problems: `kind`, `payload` and `key` mean that the new code lacks the handler, does not take the arguments, or
+    lacks the key of encryption. With `step` it cannot read or match a stored step. With `order` it has renamed one, or
+    put a new one before it. With `error` it raises on its way through them. With `unchecked` it has ended the check's
+    process, or outlasted --time-limit.
+
+    The warning `unknown`: the code needs the network, changes a file or takes over 30 s, between its steps or in a
+    start hook.
+
+    Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
+    under its stored name. `agent` is the run of an agent that release 0.2.0 has begun, which cannot be tried.
+
+    Error hooks are not called. Django's ORM can read.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load

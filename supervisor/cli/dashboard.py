@@ -19,7 +19,14 @@ def dashboard(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Serve the dashboard until SIGTERM or SIGINT. This command runs no jobs; `supervisor run` does."""
+    """Serve the dashboard until SIGTERM or SIGINT. This command runs no jobs; `supervisor run` does.
+
+    Every page works without JavaScript and by keyboard. The content security policy forbids inline scripts and styles.
+    Forms carry a token against forged requests, and cookies are HttpOnly and SameSite=Strict.
+
+    With `Accept: application/json`, a page answers in JSON. In the charts, a percentile above the last bucket is null
+    there. While the database is down, pages answer with status 503.
+    """
     from supervisor.cli.common import load
     from supervisor.dashboard import require_packages
     from supervisor.db.configured_database import database

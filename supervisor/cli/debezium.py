@@ -36,7 +36,12 @@ def debezium(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Print the role, the publication and the connector that Debezium needs for this database. Changes nothing."""
+    """Print the role, the publication and the connector that Debezium needs for this database. Changes nothing.
+
+    The role may replicate and call one function; on RDS and Aurora it gets rds_replication. The headers ce_subject,
+    ce_dataschema, traceparent, tracestate and baggage need no --header. With Debezium, a plain insert into the table
+    outbox publishes its event, but reports 0 rows.
+    """
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say, wrong_use
     from supervisor.db.queries import debezium as debezium_sql

@@ -52,7 +52,11 @@ def doctor(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Check the settings and the database, and say what to do. Exit code: 0, 3 for warnings, 4 for problems."""
+    """Check the settings and the database, and say what to do. Exit code: 0, 3 for warnings, 4 for problems.
+
+    If the database is down, it still checks everything else. If a check is impossible, because a right is missing or a
+    table is locked, that is a finding, and the other checks still run.
+    """
     from supervisor.cli import output
     from supervisor.doctor import Finding, Level, Report
     from supervisor.errors import SettingsInvalid

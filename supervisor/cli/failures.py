@@ -20,7 +20,11 @@ def failures(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List the failures of dead and retried jobs, the latest failure first."""
+    """List the failures of dead and retried jobs, the latest failure first.
+
+    The count of dead jobs stops at 10,000. `last hour` counts the jobs whose last failure was within the last hour, and
+    compares that with the hour before.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import failures as failures_sql

@@ -26,7 +26,14 @@ def logs(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show what the handler of one job has logged in each run, also while it runs."""
+    """Show what the handler of one job has logged in each run, also while it runs.
+
+    A line of more than 16 KiB loses its middle. Each job of a batch keeps the lines of the call: the jobs share the 64
+    KiB of a run, but each gets at least 4 KiB. A change of SUPERVISOR_KEEP_LOG_DAYS applies to later runs.
+
+    Lines appear after about a second, or after four if the run has logged 64 KiB. An async handler that blocks the
+    event loop delays them. While they cannot be stored, each worker keeps up to 16 MiB, and then drops the oldest.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job

@@ -72,7 +72,11 @@ def mcp_command(app: typer.Typer) -> Callable[..., None]:
         database_url: DatabaseUrl = None,
         schema: Schema = None,
     ) -> None:
-        """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol)."""
+        """Offer these commands as tools to an assistant, over stdin and stdout (Model Context Protocol).
+
+        A bad argument is an error of the tool, and an unknown tool is an error of the protocol. Queues and schedules
+        record the author of a change as `an assistant of USER`.
+        """
         from supervisor.cli.common import load
         from supervisor.errors import SettingsInvalid
         from supervisor.runtime.package import extra_command

@@ -36,7 +36,18 @@ def migrate(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Create the schema, or upgrade it to this release."""
+    """Create the schema, or upgrade it to this release.
+
+    It refuses a schema of a newer version, with exit code 78. Two releases can share a version and still have different
+    functions: it then installs its own over those of an older release, and keeps those of a newer one. `run` exits with
+    78 if the schema or its functions are older than its release.
+
+    An index on a table of more than 16 MiB is built after the transaction, while jobs run. The command ends when it is
+    ready, or when it has waited 60 s for an older transaction. `doctor` names an index that is still missing.
+
+    You can use this command for one upgrade and a script of --sql for the next. With --roles, the script creates the
+    roles too. If the login may not create roles, --roles changes nothing and prints the statements for a DBA.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase

@@ -29,7 +29,14 @@ def relay(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Publish the outbox's events to a broker until SIGTERM. See docs/outbox.md."""
+    """Publish the outbox's events to a broker until SIGTERM. See docs/outbox.md.
+
+    A published event leaves the outbox at once. Its record stays for SUPERVISOR_KEEP_SENT_DAYS, and has the payload
+    only with SUPERVISOR_KEEP_PAYLOAD.
+
+    While a topic is full, the relay tries one event at a time. A nack from RabbitMQ counts as a full queue. Subjects
+    that NATS reserves for itself are refused.
+    """
     _serve("relay", database_url=database_url, schema=schema, outbox_url=url, outbox_batch=batch)
 
 
@@ -53,7 +60,13 @@ def consume(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Add a job for each event of these topics until SIGTERM. See docs/outbox.md."""
+    """Add a job for each event of these topics until SIGTERM. See docs/outbox.md.
+
+    In NATS, a topic is consumed from every stream that captures it, also from those that are created later.
+
+    In RabbitMQ, a queue that cannot be consumed holds up no other: /readyz fails, and the log names it. If a queue is
+    deleted, the consumer waits 10 s before it creates it again, so that its owner can do that with other arguments.
+    """
     _serve("consume", database_url=database_url, schema=schema, consume_url=url, consume=topics, consumer=consumer)
 
 

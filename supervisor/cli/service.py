@@ -58,7 +58,16 @@ def run(
         str | None, typer.Option(metavar="TIME", help="Exit when there was nothing to do for this long, such as 10s.")
     ] = None,
 ) -> None:
-    """Run the service until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md."""
+    """Run the service until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md.
+
+    --reload watches the current directory and the locations of your handlers, except virtual environments and hidden
+    directories. Running jobs have 2 s to finish, unless you set SUPERVISOR_DRAIN_TIMEOUT_S. If the first import fails,
+    it waits for the next change. Where each worker imports the handlers itself (on macOS, or after
+    `handlers.not_shared` in the log), a worker that ends is replaced only when the import works again.
+
+    --until-idle does not count jobs of other queues, or of kinds that only other supervisors run. A job that no
+    supervisor has a handler for counts each time that it is claimed and put back, which happens less and less often.
+    """
     refuse_on_windows("the service")
     from supervisor.cli.common import leave, load, serve
     from supervisor.cli.error_report import report, report_fault

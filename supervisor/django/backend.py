@@ -69,9 +69,12 @@ class Backend(BaseTaskBackend):
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
-        """Add a job for *task*, in the surrounding transaction (database.py).
+        """Add a job for *task*, in the surrounding transaction.
 
         If another job holds its unique key, the result is that of the other job.
+
+        In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS. Among equals,
+        the task goes where it would go without a transaction. If that is none of them, it is refused.
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:

@@ -151,7 +151,11 @@ _OF_DATABASE: Final = (
         "outbox_pending",
         "Events in the outbox that are not published yet. Counting stops at 2,000 in each of the 64 parts.",
     ),
-    ("outbox_oldest_seconds", "Age of the first event that is not published yet: the relay's lag. 0 if there is none."),
+    (
+        "outbox_oldest_seconds",
+        "Age of the first event that is not published yet: the relay's lag. 0 if there is none. With Debezium, the age "
+        "of its last confirmed heartbeat.",
+    ),
     ("outbox_retrying", "Pending events that a broker has refused at least once."),
     (
         "outbox_parked",

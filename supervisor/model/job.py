@@ -337,6 +337,17 @@ class Job:
         A stored error keeps its class, message, arguments, attributes and causes. Of an HTTP response it keeps the
         status, the headers, and the body if that was read. Nothing is pickled.
 
+        No step begins in a run that has timed out, was cancelled or has lost its lease, whatever the handler catches. A
+        run ends only when none of its steps runs any more. If a step's thread outlasts the job's `timeout`, its worker
+        is killed.
+
+        If only one branch uses *name*, the arguments may differ between runs. If several do, the arguments tell their
+        steps apart: pass the item as a plain value, or as an object with public attributes. The job stops if it cannot
+        match them.
+
+        A handler that has had no step when it returns waits only for the branches whose code shows one. If another
+        branch asks for a step later, it is cancelled, and the log says `step.too_late`.
+
         Args:
             name: Names the step. If it is used again, in a loop or by another branch, each use is a step of its own.
             function: Its return annotation says how the value is stored and read back, as for results.
@@ -395,6 +406,11 @@ class Job:
         a heartbeat. It leaves without any other after 10 minutes, and then comes back at least once an hour.
 
         Each wait starts the count of `max_attempts` anew, unless a step pauses between its tries meanwhile.
+
+        `asyncio.timeout`, `asyncio.wait_for` and `asyncio.wait` with a timeout keep no worker, and end in later runs as
+        they did at first. Other ways to look at the clock, such as `future.result(timeout=...)` or `task.done()` after
+        a sleep, are not stored. For them, a later run lets the branch's steps take as long as before, for a minute in
+        all.
         """
         return self._steps(name, formerly).sleep(name, duration)
 
@@ -472,6 +488,9 @@ class Job:
         The chunks stay if this try of the step is stored as done. If it fails or is lost, readers take them back.
         They also do so if `find` or `jobs answer` then gives the step's value, if `jobs retry --from` repeats the step,
         and if the job is replaced. A stream goes on through waits and `restart`.
+
+        If a try is cancelled but its thread returns, its chunks are taken back. If a retry then takes the step's value,
+        they come again as a new part.
 
         Raises:
             InvalidStep: The caller is not in the function of a `step`. The job is dead.

@@ -53,6 +53,8 @@ class Published(NamedTuple):
 class NewEvent:
     """One event to be published. It is checked when it is made.
 
+    The name of a header has 1 to 100 letters, digits and the signs that HTTP allows there, which every broker accepts.
+
     Args:
         topic: Where it goes: a JetStream subject, a routing key, a Kafka topic.
         payload: A mapping, or the JSON text of an object. None is the empty object.
