@@ -29,6 +29,7 @@ help: ## Show this list
 	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"
 	@echo "make site    build the manual as a site with search, into build/site; a dead link fails it"
 	@echo "make words   count the words of each page, and compare the sums with their limits"
+	@echo "make pictures   make docs/pictures anew from the running product (needs Chromium)"
 	@echo "make lock    write constraints.txt anew"
 	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"
 	@echo "make clean   remove .venv, those of peers and tools, and caches"
@@ -121,6 +122,11 @@ site:
 words:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m manual words
+
+.PHONY: pictures
+pictures:
+	@sh scripts/venv.sh dev
+	@PICTURES=docs/pictures .venv/bin/python -m pytest tests/pictures $(ARGS)
 
 lock:
 	@sh scripts/lock.sh
