@@ -54,8 +54,9 @@ _first: Final = threading.Lock()
 class SupervisorIntegration(Integration):
     """Makes an event of each failed attempt, and a span of each run.
 
-    An event has the tags `job.id`, `job.kind` and `job.queue`. `Cancel` makes one too, unless `init` gets
-    `ignore_errors=[Cancel]`. A batch handler that raises makes one event for the whole call.
+    An event has the tags `job.id`, `job.kind` and `job.queue`, and a context `job` with the attempt. Tags and
+    breadcrumbs of a run stay with that run. `Cancel` makes an event too, unless `init` gets `ignore_errors=[Cancel]`. A
+    batch handler that raises makes one event for the whole call.
 
     Spans need `traces_sample_rate`. A span continues the trace of the program that added the job, if that has the
     integration too.

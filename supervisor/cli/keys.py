@@ -24,7 +24,10 @@ _MOST_WALKS: Final = 5
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Count what each key has encrypted, in all stores. A key is needed while it has any rows."""
+    """Count what each key has encrypted, in all stores. A key is needed while it has any rows.
+
+    This reads all stored values. It also names the keys of each running supervisor.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import keys as keys_sql
@@ -62,7 +65,11 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
 
 
 def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Encrypt everything that another key has encrypted with the first key. Services may go on meanwhile."""
+    """Encrypt everything that another key has encrypted with the first key. Services may go on meanwhile.
+
+    You can interrupt the command and repeat it. It refuses to begin while a supervisor encrypts with another key. If a
+    value still needs another key at the end, it says where and exits with 1. Values that are not encrypted stay so.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import keys as keys_sql

@@ -17,7 +17,12 @@ def stack(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show the line that a running job is at, with the calls that led there. The job does not notice it."""
+    """Show the line that a running job is at, with the calls that led there. The job does not notice it.
+
+    If there is no stack, the command says why and exits with 1.
+
+    The error of a job that is stopped or killed has its last stack too. Reading that delays a kill by up to 0.8 s.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import CommandFailed

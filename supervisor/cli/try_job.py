@@ -75,7 +75,12 @@ def try_(
     after each wait, up to 100 times.
 
     Django's on_commit functions and SQLAlchemy's after_commit listeners are called only with --commit. Django's ORM
-    cannot write from another thread, except by sync_to_async, or from a fork.
+    cannot write from another thread, except by sync_to_async, or from a fork. The after_commit listeners run at the end
+    of their block, before the command commits. COMMIT and ROLLBACK as SQL are refused.
+
+    A batch handler gets this one job. Start and stop hooks are called around each run. A line says if a worker would
+    have stopped the job for its timeout. The first Ctrl-C stops the handler and shows where it was, and the second ends
+    the process. With --json, what the handler prints goes to stderr.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load

@@ -133,8 +133,10 @@ def enqueue_many(
 ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
     """Add many jobs. The jobs and the answers are the same as if `enqueue` was called for each, in this order.
 
-    All jobs are added or none, in the transaction *conn* is in. They go in one statement. More than 2,000 jobs
-    without keys, parents and tags go by COPY if the role may insert into the table directly.
+    All jobs are added or none, in the transaction *conn* is in. They go in statements of up to 8 MiB, or 128 MiB if
+    *conn* is psycopg's own. Several statements share a savepoint, or a transaction of their own if none is open. Jobs
+    with unique keys must fit into one statement of 128 MiB. On psycopg's own connections, more than 2,000 jobs without
+    keys, parents and tags go by COPY if the role may insert into the table directly.
 
     With on_conflict="raise", one taken key is enough to raise UniqueConflict. The error names the first taken key.
     None of the jobs is added then, but the rest of the transaction stays: the caller decides whether to go on.

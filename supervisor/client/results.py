@@ -63,7 +63,8 @@ def result_of(
     """Wait until *job* has ended, and return what its handler returned, as decoded from JSON.
 
     A result is deleted when its `result_for` is over; the view `jobs` shows that time as `result_until`. The result of
-    a gathered job is kept for at least 30 days, and until the job that gathered it is done or removed.
+    a gathered job is kept for at least 30 days, and until the job that gathered it is done or removed. Results are
+    rows of the table `result`. Each is that of the run that ended its job: a run that has lost its lease stores none.
 
     Args:
         source: A connection that `enqueue` takes (but not a session), a psycopg pool, an address or a `Results`. With
@@ -84,6 +85,8 @@ def result_of(
         TimeoutError: The job did not end in time. It goes on.
         CannotWait: *source* cannot be used to wait, for instance because it is in a transaction: the job may have been
             enqueued in that transaction, and then it cannot run before the commit.
+        CannotDecrypt: The result is encrypted, and this program lacks its key.
+        DatabaseUnavailable: The database did not answer.
         SchemaMissing: the database is not migrated.
     """
     job_id = id_of(job)

@@ -123,12 +123,19 @@ def set_queue(
 ) -> Coroutine[Any, Any, None] | None:
     """Limit *queue*, from the commit on. Settings that are None stay as they are.
 
+    Workers claim only as many jobs of a queue with max_running as they can start at once. When a job ends, its worker
+    claims the next one at once, and a worker on another machine does so within a second.
+
+    Earlier starts count towards a changed rate. Starts from before a queue had a rate do not count, so a rate that was
+    removed and set again begins from zero.
+
     Args:
         max_running: How many jobs of the queue may run at one time in the whole cluster; 1 to 10,000. Jobs that already
             run count too, and none of them is interrupted. A run holds its permit from its claim until it has ended in
             any way.
         rate_limit: How many jobs of the queue may start in any period in the whole cluster, evenly spread; 1 to
-            1,000,000. A job counts as started when it is claimed. Each retry counts as a start.
+            1,000,000. A job counts as started when it is claimed. Each retry counts as a start, and so does a job
+            that is given back.
         rate_period: The length of the period, in seconds or as a timedelta; 1 second to 366 days. The default is the
             period that was set before, or one second.
         max_per_worker: How many jobs of the queue each worker process runs at a time; 1 to 1,000.

@@ -171,7 +171,8 @@ def add_schedule(
 ) -> bool | Coroutine[Any, Any, bool]:
     """Add a schedule, for instance one for each customer, or change the one with this *name*.
 
-    It is part of the caller's transaction, and fires from its next tick on.
+    It is part of the caller's transaction, and fires from its next tick on. If no supervisor runs at that tick, it
+    counts as missed.
 
     With encryption, supervisors fill the handler's keys anew when it changes them. Until then `run_schedule` is
     refused.
@@ -359,7 +360,7 @@ def set_schedule(
     """Set when entry *name* runs, in place of what its handler declares.
 
     The settings apply from the next tick on, and stay until `unset_schedule`, even if a new release changes the
-    handler. Settings that are None stay as they are.
+    handler. Settings that are None stay as they are. A tick that was due but has not fired yet is dropped.
 
     Args:
         cron: Five fields, or six with the second first. A line of a crontab is accepted too.

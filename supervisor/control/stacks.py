@@ -77,6 +77,9 @@ def job_stack(
     threads. Tasks that wait cannot be read then, and a thread may be another job's. An application with its own handler
     for SIGURG keeps it, and gets no stack in this case.
 
+    A read-only connection, such as that of a read-only dashboard, gets stacks only from supervisors that receive
+    notifications.
+
     Args:
         conn: A connection outside of a transaction. With an async connection, await the answer.
         job: The answer of `enqueue`, or the id.

@@ -127,6 +127,11 @@ def drain(
     psycopg 3. On a sync connection, plain handlers run in the caller's thread and async ones in an event loop of their
     own. On an async one, plain handlers run in a thread and async ones in the caller's loop.
 
+    The handler gets a sync or an async connection as it needs, whichever *conn* is. Only in a pipeline does it get
+    *conn* itself. COMMIT or ROLLBACK as SQL in the block raises RuntimeError. At the end of the block, its cursors are
+    closed and what it has SET ends. A custom setting such as `app.tenant` ends only if the statement that sets it names
+    it, or the source of a function does.
+
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the call.
         queue: Run only the jobs of this queue.

@@ -34,12 +34,12 @@ BackoffFunction: TypeAlias = "Callable[[int], float | timedelta]"
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Wait *base* seconds, doubled with each attempt, up to *cap* seconds. Each wait is multiplied by 0.5 to 1.5.
+    """Wait twice *base* after the first attempt, and twice as long after each further one, up to *cap*.
 
-    ``Backoff(0)`` retries at once.
+    Each wait is multiplied by 0.5 to 1.5. ``Backoff(0)`` retries at once.
 
     Attributes:
-        base, cap: The first wait and the longest one, in seconds.
+        base, cap: Half of the first wait, and the longest wait, in seconds.
     """
 
     base: float = 1.0

@@ -74,13 +74,17 @@ class Cron:
 
     The entry is called KIND:NAME, and its jobs have that in the header `schedule`. Ticks follow the database's clock,
     and are never early. A new entry has no missed ticks. A tick that adds no job because of a unique key is logged as
-    `schedule.held`.
+    `schedule.held`, and counts as skipped. Beyond 10,000 missed ticks, that count is a lower bound.
+
+    Any supervisor fires any entry, if some supervisor has reported the handler within SUPERVISOR_LEASE_S. So the entry
+    of a removed handler does not fire once more after all supervisors were down. During a deploy the newest definition
+    wins. One that no supervisor has had for 15 minutes counts as the newest when it returns.
 
     Args:
         expression: Five fields, or six with a second before them. A line of a crontab works too.
         tz: The name of its time zone.
-        missed: How many ticks are fired later if they were not fired in time: "skip" for none, "once" for one, or a
-            number up to 1,000. The newest ones are fired. See docs/cron.md.
+        missed: How many ticks are fired later if they were not fired in time: "skip" for none that is over 60 s late,
+            "once" for one, or a number up to 1,000. The newest ones are fired. See docs/cron.md.
         payload: The arguments of its jobs.
         name: Its name within the handler. Never change it, because the settings of operators belong to this name.
 

@@ -108,6 +108,9 @@ def handler(
     A parameter annotated `Job` receives the run's context. Put it first: then type checkers know that callers of
     `.enqueue` do not give it.
 
+    A declared key that names an argument in braces must have no braces that name none. All braces of a declared
+    `fair_key` must name arguments.
+
     Args:
         kind: A stable name, stored in each job.
         queue: Where its jobs go unless the enqueue names another queue.
@@ -135,9 +138,9 @@ def handler(
         max_result_bytes: The most bytes that a result may have as JSON. If it has more, the job is dead.
         retry_on: Waits by exception class, as in `{Timeout: Backoff(60), ValueError: None}`. None means that the job is
             dead at once. The most specific class counts. Other errors wait as *backoff* says. The job's own timeout
-            counts as a TimeoutError, unless its process had to be killed. `Retry`, `Snooze`, `Unavailable` and `Cancel`
-            are not affected. None applies also to an error that shows an outage of a need. In an exception group one
-            None is enough, and otherwise the longest wait counts.
+            counts as a TimeoutError. If its process had to be killed, the backoff of the settings applies. `Retry`,
+            `Snooze`, `Unavailable` and `Cancel` are not affected. None applies also to an error that shows an outage of
+            a need. In an exception group one None is enough, and otherwise the longest wait counts.
         batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
             (docs/batches.md).
         needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is

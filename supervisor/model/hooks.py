@@ -208,6 +208,7 @@ def on_worker_start(
 
     Args:
         timeout: How long it may take, in seconds or as a timedelta. Then the worker is killed, and another one starts.
+            After 15 s the log names the hook, as `worker.slow_start`.
 
     Raises:
         InvalidHook: It has a parameter that the worker cannot fill.

@@ -322,7 +322,15 @@ class JobOptions(ScheduledOptions, total=False):
 
     An argument that was left out gives its default, and None gives an empty text. A key that would be empty is refused,
     and one that gets too long is shortened and ends in a digest. No job is refused for its fair_key: braces that cannot
-    be filled stay, with a warning.
+    be filled stay, with a warning, and such jobs share their turns. With encryption, Python fills the keys of a job
+    that is added by name, after one more statement that reads what its handler declares.
+
+    If an enqueue finds that another job holds its unique_key, that job keeps its own start_within. A job that replaces
+    another has its own tags, and a new created_at if the other has run before. In Django, the tags of the backend, of
+    `@task` and of `using` add up.
+
+    A fair_key whose jobs become due one by one may get more turns than others, because each of them counts as its
+    first. At a shared concurrency_key or rate_key, a job without a fair_key waits until all older jobs have passed.
 
     Attributes:
         queue, unique_key: Texts.

@@ -114,7 +114,8 @@ class Retry(Exception):
     """Raise it to fail this attempt and choose when the next one is.
 
     Args:
-        after: Seconds or a timedelta from now, or the text of a Retry-After header. None means the handler's backoff.
+        after: Seconds or a timedelta from now, or the text of a Retry-After header, which has seconds or a date. None
+            means the handler's backoff. So does a text that cannot be read, or that asks for less than a second.
         reason: Stored as the attempt's error.
     """
 

@@ -31,7 +31,11 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def supervisor_server() -> Iterator[str]:
-    """Conninfo of a PostgreSQL server whose role may create databases."""
+    """Conninfo of a PostgreSQL server whose role may create databases.
+
+    It is SUPERVISOR_TEST_DATABASE_URL, or else an embedded server. That starts once for each test run, in a directory
+    that is deleted afterwards.
+    """
     given = os.environ.get("SUPERVISOR_TEST_DATABASE_URL")
     if given:
         yield given
@@ -59,7 +63,7 @@ def supervisor_scratch(supervisor_server: str) -> Iterator[Scratch]:
 
 @pytest.fixture
 def supervisor_db(supervisor_scratch: Scratch) -> Iterator[str]:
-    """Conninfo of a fresh, migrated database."""
+    """Conninfo of a fresh, migrated database. It is dropped after the test."""
     address = supervisor_scratch.copy()
     yield address
     supervisor_scratch.drop(address)
@@ -73,7 +77,7 @@ def supervisor_shared_db(supervisor_scratch: Scratch) -> str:
 
 @pytest.fixture
 def supervisor_conn(supervisor_shared_db: str) -> Iterator[SyncConn]:
-    """A connection in a transaction that is rolled back."""
+    """A connection in a transaction that is rolled back. The test fails if it commits jobs."""
     with rolled_back(supervisor_shared_db) as conn:
         yield conn
     left = forget_jobs(supervisor_shared_db, queue_schema(None))
