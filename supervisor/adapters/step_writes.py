@@ -17,11 +17,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from functools import cache
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
 from supervisor.adapters.base import check_statement, statement_check
+from supervisor.adapters.watching import watched
 from supervisor.adapters.writes import text_of, writes
 from supervisor.errors import InvalidStep
 
@@ -47,7 +47,6 @@ class Buffer(Protocol):
 
 
 buffers: Final[WeakKeyDictionary[Any, Buffer]] = WeakKeyDictionary()  # by psycopg connection
-_watchers: Final[WeakKeyDictionary[Any, list[_Watch]]] = WeakKeyDictionary()
 
 
 @contextmanager
@@ -100,40 +99,10 @@ class _Watch:
 @contextmanager
 def _watching(conn: Any, watch: _Watch) -> Iterator[None]:
     """Let the cursors of *conn* call `check_statement`. Several steps may watch it at a time."""
-    watchers = _watchers.setdefault(conn, [])
-    watchers.append(watch)
-    if not issubclass(conn.cursor_factory, _Checks):
-        conn.cursor_factory = _checking(conn.cursor_factory)
     outer = statement_check.set(watch.for_psycopg)
     try:
-        yield
+        with watched(conn, lambda conn, statement, _: check_statement(conn, statement)):
+            yield
     finally:
         watch.conn = None  # tasks that the function has started keep its context
-        watchers.remove(watch)
-        if not watchers and issubclass(conn.cursor_factory, _Checks):
-            conn.cursor_factory = conn.cursor_factory.__bases__[1]
         statement_check.reset(outer)
-
-
-class _Checks:
-    """The first base of cursors that call `check_statement`."""
-
-
-@cache
-def _checking(cursor: Any) -> type:
-    return checking(cursor, lambda conn, statement, _: check_statement(conn, statement), _Checks)
-
-
-def checking(cursor: Any, check: Callable[[Any, Any, Any], None], *marks: type) -> type:
-    """A subclass of *marks* and *cursor*, which shows *check* the connection, each statement and its parameters."""
-
-    def checked(send: Callable[..., Any]) -> Callable[..., Any]:
-        def method(self: Any, *args: Any, **kwargs: Any) -> Any:
-            statement = args[0] if args else kwargs.get("query", kwargs.get("statement"))
-            check(self.connection, statement, args[1] if args[1:] else kwargs.get("params"))
-            return send(self, *args, **kwargs)
-
-        return method
-
-    methods = {name: checked(getattr(cursor, name)) for name in ("execute", "executemany", "stream", "copy")}
-    return type(cursor.__name__, (*marks, cursor), methods)

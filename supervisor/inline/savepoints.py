@@ -23,7 +23,7 @@ from supervisor.adapters.psycopg import (
     lent,
     setting_now,
 )
-from supervisor.adapters.step_writes import checking
+from supervisor.adapters.watching import watched
 from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.queries import commits as commits_sql
 
@@ -136,12 +136,8 @@ def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator
             for name in _named(f"{text} {params!r}") - settings.keys():
                 settings[name] = setting_now(conn, name)
 
-    usual = conn.cursor_factory
-    conn.cursor_factory = checking(usual, check)
-    try:
+    with watched(conn, check):
         yield
-    finally:
-        conn.cursor_factory = usual
 
 
 def _named(text: str) -> set[str]:

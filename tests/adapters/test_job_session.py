@@ -190,6 +190,9 @@ IN_STEP = {
     "flush": lambda job, session: (session.add(kinds.Effect(**kinds.effect(job))), session.flush()),
     "change": lambda job, session: setattr(next(iter(session.new)), "note", "changed"),
     "catch": lambda job, session: _catch(session),
+    "other cursor": lambda job, session: psycopg.ClientCursor(
+        session.connection().connection.driver_connection
+    ).execute(INSERT),
     "enqueue": lambda job, session: use_own.enqueue(session).id,
 }
 
@@ -219,10 +222,10 @@ def test_a_step_may_read_in_the_block_around_it_but_not_write(db: Database) -> N
             step_in_async_block.enqueue(conn, of_session=of_session)
         read, *refused = drain(conn)
         assert (read.status, read.error) == ("done", None)
-        assert [(ran.status, "move the step out" in (ran.error or "")) for ran in refused] == [("dead", True)] * 7
+        assert [(ran.status, "move the step out" in (ran.error or "")) for ran in refused] == [("dead", True)] * 8
         assert conn.execute("select job_id from effects").fetchall() == [(read.id,)]
         assert conn.execute(f"{STEPS} and job_id <> {read.id}").fetchone() == (0,)
-        assert conn.cursor_factory is psycopg.Cursor
+        assert (conn.cursor_factory, "wait" in vars(conn)) == (psycopg.Cursor, False)
 
 
 @handler("session.commit_text")

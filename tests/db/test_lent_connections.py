@@ -170,19 +170,25 @@ async def test_a_statement_that_would_end_the_transaction_is_not_sent(db: Databa
             sync.execute("insert into written values (1); savepoint a; rollback to a")
             with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
                 sync.execute(end.encode())
+            for cursor in (psycopg.ClientCursor(sync), psycopg.RawCursor(sync)):
+                for send in (cursor.execute, lambda text, one=cursor: one.executemany(text, [()]), cursor.stream):
+                    with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
+                        list(send(end.encode()))
         async with pools.connection() as lent:
             await lent.execute("insert into written values (2)")
             with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
                 await lent.cursor().execute(end.encode())
+            with pytest.raises(psycopg.ProgrammingError, match="was not sent"):
+                await psycopg.AsyncClientCursor(lent).execute(end.encode())
             assert db.rows("select n from written") == [(1,)]
     assert db.rows("select n from written order by n") == [(1,), (2,)]
 
 
-async def test_a_rollback_by_a_cursor_of_another_class_does_not_leave_the_job_done(db: Database) -> None:
+async def test_a_rollback_past_the_cursors_does_not_leave_the_job_done(db: Database) -> None:
     async with of_one(db) as pools:
         holder, [job] = claimed(db, 1)
         async with pools.connection() as lent:
-            await psycopg.AsyncClientCursor(lent).execute("rollback")
+            lent.pgconn.exec_(b"rollback")
             with pytest.raises(psycopg.ProgrammingError, match="has ended the transaction"):
                 await lent.execute("insert into written values (1)")
             with pytest.raises(psycopg.ProgrammingError, match="has ended the transaction"):

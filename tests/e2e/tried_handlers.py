@@ -85,10 +85,11 @@ async def group() -> None:
 
 
 @handler("script")
-def script(job: Job, last: str, plain_cursor: bool = False) -> None:
+def script(job: Job, last: str, by: str = "connection") -> None:
     with job.transaction() as conn:
         conn.execute(WRITE, [job.id])
-        (psycopg.Cursor(conn) if plain_cursor else conn).execute(last.encode())
+        send = {"connection": conn.execute, "cursor": psycopg.Cursor(conn).execute, "libpq": conn.pgconn.exec_}[by]
+        send(last.encode())
 
 
 @handler("locked out", timeout=0.5)

@@ -25,7 +25,7 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute, fetch_many, send
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.step_writes import checking
+from supervisor.adapters.watching import Check, show
 from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.connections.link import KNOWN_LIMITS, reset_of, set_up, set_up_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
@@ -50,16 +50,13 @@ def _refuse_end(conn: Any, statement: Any, _: object) -> None:
         )
 
 
-_CURSOR: Final = checking(psycopg.Cursor, _refuse_end)
-_ASYNC_CURSOR: Final = checking(psycopg.AsyncCursor, _refuse_end)
-
-
 class _Loans:
     """What the async and the sync connection have in common."""
 
     pgconn: pq.abc.PGconn
     info: Any
     prepare_threshold: Any
+    statement_checks: list[Check]
     _adapters: Any
     _on_loan = False
     _own = 0  # the id of the pool's object, from the first loan on
@@ -79,6 +76,7 @@ class _Loans:
 
     def _lend(self) -> Self:
         """Return the object for the handler. It shares all attributes with this one."""
+        self.statement_checks = [_refuse_end]
         self._adapters = None  # the driver copies its global ones at the next use
         self.prepare_threshold = self._threshold
         self._on_loan, self.begun_ahead = True, False
@@ -99,10 +97,12 @@ class _Loans:
                 "the connection of a job's transaction was used after the end of its block, and nothing was sent: "
                 "other jobs use it now. Move the statement into the block, or open a connection of your own"
             )
-        if self._on_loan and self.pgconn.transaction_status == _IDLE:  # by a cursor of the handler's own class
-            raise psycopg.ProgrammingError(
-                f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
-            )
+        if self._on_loan:
+            if self.pgconn.transaction_status == _IDLE:  # the handler has used `pgconn`
+                raise psycopg.ProgrammingError(
+                    f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
+                )
+            show(self, self.statement_checks, gen)
         return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
 
     def __del__(self, *args: Any, **kwargs: Any) -> None:
@@ -204,7 +204,7 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
                     await wait_or_close(self, self._beginning())
             finally:
                 limit.cancel()
-        self.row_factory, self.cursor_factory = tuple_row, _ASYNC_CURSOR
+        self.row_factory, self.cursor_factory = tuple_row, psycopg.AsyncCursor
         return self._lend()
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
@@ -256,7 +256,7 @@ class LentConnection(_Loans, ServerConnection):
         """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
         with self.lock:
             self.wait(self._beginning())
-        self.row_factory, self.cursor_factory = tuple_row, _CURSOR
+        self.row_factory, self.cursor_factory = tuple_row, psycopg.Cursor
         return self._lend()
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
