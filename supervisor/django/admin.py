@@ -235,8 +235,10 @@ class JobAdmin(QueueAdminBase):
         allowed = (kind for kind in COMMANDS if user.has_perm(f"supervisor.{kind.permission}_job"))
         return {kind.name.partition("-")[0]: kind for kind in allowed}
 
-    def get_actions(self, request: HttpRequest) -> dict[str, Any]:
-        """An action for each command."""
+    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
+        """An action for each command, in the list of jobs. Django 6.1 also asks for those of one job's page."""
+        if action_location is not None and action_location.name != "CHANGE_LIST":
+            return {}
         return super().get_actions(request) | {
             name: (partial(JobAdmin.give, kind=kind), name, _label(kind, "selected jobs"))
             for name, kind in self.commands(request).items()

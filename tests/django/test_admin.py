@@ -40,6 +40,7 @@ def told(client: Client, page: str, **form: object) -> list[str]:
     return [str(message) for message in answer.context["messages"]]
 
 
+@pytest.mark.filterwarnings("error:Overriding")
 def test_jobs(browser: Any, db: Database) -> None:
     job = enqueue(connection, EVIL, {"name": EVIL}, queue=f"{EVIL}&", max_attempts=1, unique_key="k").id
     other = enqueue(connection, "mail.welcome").id
