@@ -17,7 +17,7 @@ import math
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
 
 from supervisor import adapters
 from supervisor.client.results import Results, id_of, seconds_of
@@ -25,7 +25,7 @@ from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.results import is_pool
 from supervisor.db.queries.streams import StreamReader
 from supervisor.db.statements import queue_schema
-from supervisor.errors import InvalidJob
+from supervisor.errors import InvalidJob, JobUnknown, StreamGone
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES
@@ -108,7 +108,10 @@ def stream_of(
             raise TimeoutError(f"stream {name!r} of job {reader.job_id} had no event for {seconds:g} s")
         return found
 
-    return _read(source, reader, math.inf if seconds is None else seconds, events)
+    def missing(error: Exception) -> NoReturn:
+        raise error
+
+    return _read(source, reader, math.inf if seconds is None else seconds, events, missing)
 
 
 def server_sent_events(
@@ -122,7 +125,8 @@ def server_sent_events(
     """Yield the body of a `text/event-stream` response, in texts: the events chunk, kept, taken_back and end.
 
     The data of an event is a JSON object with its fields. A comment every 15 s keeps proxies from closing a quiet
-    response. Otherwise this is like `stream_of`.
+    response. If there is no such job, or its stream is gone, the event `end` has the status "unknown" or "gone": a
+    browser would connect again for ever after an error. Otherwise this is like `stream_of`.
 
     Args:
         last_event_id: The request's header Last-Event-ID, which a browser sends when it connects again.
@@ -130,12 +134,22 @@ def server_sent_events(
     text = last_event_id or "0"
     if not (text.isascii() and text.isdigit() and len(text) < 19):
         raise InvalidJob("last_event_id", "must be the id of an event of this stream")
-    return _read(source, _reader(source, job, name, int(text), schema), _KEEP_ALIVE_S, _as_text)
+    reader = _reader(source, job, name, int(text), schema)
+
+    def missing(error: Exception) -> list[str]:
+        return [
+            _event("end", {"offset": reader.after, "status": "gone" if isinstance(error, StreamGone) else "unknown"})
+        ]
+
+    return _read(source, reader, _KEEP_ALIVE_S, _as_text, missing)
 
 
 def _as_text(events: list[StreamEvent]) -> list[str]:
-    lines = (f"id: {one.offset}\nevent: {_NAMES[type(one)]}\ndata: {json.dumps(asdict(one))}\n\n" for one in events)
-    return ["".join(lines) or ":\n\n"]
+    return ["".join(_event(_NAMES[type(one)], asdict(one)) for one in events) or ":\n\n"]
+
+
+def _event(name: str, data: dict[str, Any]) -> str:
+    return f"id: {data['offset']}\nevent: {name}\ndata: {json.dumps(data)}\n\n"
 
 
 def _reader(source: object, job: Enqueued | int, name: str, after: int, schema: str | None) -> StreamReader:
@@ -144,20 +158,36 @@ def _reader(source: object, job: Enqueued | int, name: str, after: int, schema: 
     return StreamReader(queue_schema(schema), id_of(job), name, after)
 
 
-def _read(source: Any, reader: StreamReader, seconds: float, shape: Callable[[list[StreamEvent]], Iterable[T]]) -> Any:
-    """A generator, or an async one, of what *shape* makes of each page. That is empty if none came in *seconds*."""
+def _read(
+    source: Any,
+    reader: StreamReader,
+    seconds: float,
+    shape: Callable[[list[StreamEvent]], Iterable[T]],
+    missing: Callable[[Exception], Iterable[T]],
+) -> Any:
+    """A generator, or an async one, of what *shape* makes of each page. That is empty if none came in *seconds*.
+
+    If the job or its stream is not there, it ends with what *missing* makes of that error.
+    """
 
     def plain() -> Generator[T, None, None]:
-        while not reader.ended:
-            fill(source, reader, seconds)
-            yield from shape(reader.take())
+        try:
+            while not reader.ended:
+                fill(source, reader, seconds)
+                yield from shape(reader.take())
+        except (JobUnknown, StreamGone) as error:
+            yield from missing(error)
 
     async def awaited() -> AsyncGenerator[T, None]:
         async with AsyncExitStack() as stack:
             of = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_address else source
-            while not reader.ended:
-                await fill(of, reader, seconds)
-                for one in shape(reader.take()):
+            try:
+                while not reader.ended:
+                    await fill(of, reader, seconds)
+                    for one in shape(reader.take()):
+                        yield one
+            except (JobUnknown, StreamGone) as error:
+                for one in missing(error):
                     yield one
 
     fill: Callable[[Any, StreamReader, float], Any]

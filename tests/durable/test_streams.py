@@ -359,6 +359,13 @@ async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db)
     assert re.findall("event: (.*)", answer.text) == ["taken_back", "end"]
 
 
+async def test_a_browser_is_told_that_there_is_nothing_to_read_so_that_it_stops_asking(db):
+    conn = db.connect()
+    reading = server_sent_events(db.conninfo, 2**40)
+    unknown = 'id: 0\nevent: end\ndata: {"offset": 0, "status": "unknown"}\n\n'
+    assert [text async for text in reading] == list(server_sent_events(conn, 2**40)) == [unknown]
+
+
 def test_a_quiet_response_gets_comments(db, monkeypatch):
     monkeypatch.setattr("supervisor.client.streams._KEEP_ALIVE_S", 0.01)
     conn = db.connect()
@@ -394,6 +401,8 @@ def test_a_stream_that_is_removed_is_not_taken_for_an_empty_one(stage, how):
     assert prune() == 0
     with pytest.raises(JobUnknown if how == "dead letter pruned" else StreamGone):
         list(stream_of(stage.conn, stage.id))
+    [end] = server_sent_events(stage.conn, stage.id)
+    assert f'"status": "{"unknown" if how == "dead letter pruned" else "gone"}"' in end
 
 
 def test_a_stream_stays_while_its_job_waits_and_after_a_last_round_without_steps(stage):
