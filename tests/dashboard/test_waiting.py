@@ -224,3 +224,14 @@ def test_the_dashboard_beside_the_workers_encrypts_with_their_keys(db, service):
     )
     assert answer.status_code == 200, answer.text
     assert encryption.key_of(db.value("select value from supervisor.signal")) == encryption.Keyring(KEY).ids[0]
+
+
+def test_a_job_and_its_follow_up_lead_to_each_other(db, dashboard):
+    declared = '{"order": {"parameter": "ended", "job": {"kind": "undo"}}}'
+    db.execute("select supervisor.declare_follow_ups(%s::jsonb)", [declared])
+    order = db.value("select id from supervisor.enqueue('order')")
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [[order]])
+    undo = db.value("select id from supervisor.job where kind = 'undo'")
+    page = dashboard()
+    assert re.search(f'Its follow-up is job <a href="/jobs/{undo}">.*undo', page.get(f"/jobs/{order}").text)
+    assert re.search(f'The follow-up of job <a href="/jobs/{order}">.*order', page.get(f"/jobs/{undo}").text)

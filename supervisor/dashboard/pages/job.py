@@ -76,7 +76,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     story = tell({**row, "steps": found}, datetime.now(UTC))
     of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
     linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
-    linked += [one for one, *_ in (gate and gate.parents) or ()] + ([] if row["parent"] is None else [row["parent"]])
+    linked += [one for one, *_ in (gate and gate.parents) or ()]
+    linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
     names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
     living = row["status"] in ("queued", "running")
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
