@@ -36,7 +36,8 @@ def supervisor_service(*, migrate: bool = False, start_timeout_s: float = 30.0, 
             running jobs have 5 seconds to finish.
 
     Raises:
-        SupervisorError: On entry, if the service cannot start. The text says why.
+        SupervisorError: On entry, if the service cannot start. The text says why. It is SettingsInvalid,
+            HandlersFailed, SchemaMissing, CitusUnsupported, PlatformUnsupported or ServiceNotReady.
     """
     return ApplicationService(settings, migrate=migrate, start_timeout_s=start_timeout_s)
 
