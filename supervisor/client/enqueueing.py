@@ -290,11 +290,15 @@ def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[EnqueueAnswer]) 
         taken = [index for index, (_, created) in enumerate(answers) if not created]
         if taken:
             raise UniqueConflict(jobs[taken[0]].unique_key or "", answers[taken[0]][0], len(taken) - 1)
-    return list(map(Enqueued._make, answers))
+    return _enqueued(answers)
 
 
 def _created(ids: Sequence[int]) -> list[Enqueued]:
-    return list(map(Enqueued._make, zip(ids, repeat(True), strict=False)))
+    return _enqueued(zip(ids, repeat(True), strict=False))
+
+
+def _enqueued(answers: Iterable[EnqueueAnswer]) -> list[Enqueued]:
+    return list(map(tuple.__new__, repeat(Enqueued), answers))  # `_make` would call Python code for each
 
 
 def _asked(word: str) -> str:

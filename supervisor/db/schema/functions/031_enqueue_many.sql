@@ -81,7 +81,8 @@ $fn$;
 -- each, except for their gates. It sends no wake-up.
 --
 -- It takes the keys in their order, and then looks who holds each. If that does not decide every job, it undoes all, and
--- so frees the keys: to take one of them later, out of order, could deadlock with another bulk.
+-- so frees the keys: to take one of them later, out of order, could deadlock with another bulk. Its first try
+-- expects all keys to be free, because `on conflict` searches the index twice for each job.
 -- Params   p_jobs, p_each, p_now: as for new_jobs. p_ids: an id for each job of the bulk. p_keyed: how many have a key.
 --          Their unique_states have queued and running. The transaction is read committed.
 -- Returns  ids: p_ids, with the holder's id where a job was skipped. Null if nothing was done: a job is to replace another
@@ -92,53 +93,78 @@ create or replace function {schema}.add_all_keyed(
 ) language plpgsql {pinned_scans} as $fn$
 declare
     v_holds   constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
+    v_all_new boolean := not v_holds;  -- as far as is known
     v_before  bigint[];  -- who held each key when the insert began; 0: nobody. Null: all jobs were added
     v_decided boolean;
 begin
-    with added as (
-        insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
-        select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key, nullif(n.gated, false),
-               {n.new_columns}, {n.kept_stored}
-          from {schema}.new_jobs(p_jobs, p_each, p_now) n
-         where n.unique_key is not null and not (v_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
-         order by n.unique_key collate "C", n.ord
-            on conflict (unique_key) where unique_key is not null do nothing
-        returning j.queue, j.priority, j.run_at, j.gated),
-    lanes as (
-        select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
-    select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
-           case when coalesce(sum(l.jobs), 0) < p_keyed then array(
-               select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_holds),
-                               (select j.id from {schema}.job j where j.unique_key = n.unique_key), 0)
-                 from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
-      into queues, priorities, ats, v_before
-      from lanes l;
-
-    ids := p_ids;
-    if v_before is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
-        select array_agg(k.id order by k.ord),
-               bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 and (k.id = p_ids[k.ord] or k.skips) end)
-          into ids, v_decided
-          from (select n.ord, n.skips, n.in_row = p_ids[n.ord] as added,
-                       case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_before[n.ord], 0) end as id
-                  from (select n.ord, n.unique_key, coalesce(n.on_conflict, 'skip') = 'skip' as skips,
-                               (select h.id from {schema}.key_holder(n.unique_key) h) as held,
-                               (select j.id from {schema}.job j where j.unique_key = n.unique_key) as in_row
-                          from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
-        if not v_decided then
-            raise exception 'undecided' using errcode = 'QS003';
-        end if;
-    end if;
-    if p_jobs @? '$[*].unique_for' then
-        perform {schema}.hold_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
-           from {schema}.new_jobs(p_jobs, p_each, p_now) n
-          where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
-    end if;
-exception when sqlstate 'QS003' then
-    ids := null;
-    queues := null;
-    priorities := null;
-    ats := null;
+    loop
+        begin
+            if v_all_new then
+                with added as (
+                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+                    select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key,
+                           nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
+                      from {schema}.new_jobs(p_jobs, p_each, p_now) n
+                     where n.unique_key is not null
+                     order by n.unique_key collate "C"
+                    returning j.queue, j.priority, j.run_at, j.gated)
+                select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into queues, priorities, ats
+                  from (select a.queue, a.priority, min(a.run_at) as at from added a where a.gated is null group by 1, 2) l;
+            else
+                with added as (
+                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+                    select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key, nullif(n.gated, false),
+                           {n.new_columns}, {n.kept_stored}
+                      from {schema}.new_jobs(p_jobs, p_each, p_now) n
+                     where n.unique_key is not null and not (v_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
+                     order by n.unique_key collate "C", n.ord
+                        on conflict (unique_key) where unique_key is not null do nothing
+                    returning j.queue, j.priority, j.run_at, j.gated),
+                lanes as (
+                    select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
+                select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
+                       case when coalesce(sum(l.jobs), 0) < p_keyed then array(
+                           select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_holds),
+                                           (select j.id from {schema}.job j where j.unique_key = n.unique_key), 0)
+                             from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
+                  into queues, priorities, ats, v_before
+                  from lanes l;
+            end if;
+            ids := p_ids;
+            if v_before is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
+                select array_agg(k.id order by k.ord),
+                       bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 and (k.id = p_ids[k.ord] or k.skips) end)
+                  into ids, v_decided
+                  from (select n.ord, n.skips, n.in_row = p_ids[n.ord] as added,
+                               case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_before[n.ord], 0) end as id
+                          from (select n.ord, n.unique_key, coalesce(n.on_conflict, 'skip') = 'skip' as skips,
+                                       (select h.id from {schema}.key_holder(n.unique_key) h) as held,
+                                       (select j.id from {schema}.job j where j.unique_key = n.unique_key) as in_row
+                                  from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
+                if not v_decided then
+                    raise exception 'undecided' using errcode = 'QS003';
+                end if;
+            end if;
+            if p_jobs @? '$[*].unique_for' then
+                perform {schema}.hold_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
+                   from {schema}.new_jobs(p_jobs, p_each, p_now) n
+                  where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
+            end if;
+            return;
+        exception
+            when unique_violation then
+                if not v_all_new then
+                    raise;
+                end if;
+                v_all_new := false;
+            when sqlstate 'QS003' then
+                ids := null;
+                queues := null;
+                priorities := null;
+                ats := null;
+                return;
+        end;
+    end loop;
 end
 $fn$;
 
@@ -177,7 +203,7 @@ declare
     v_children   bigint[];
     v_parents    bigint[];
     v_failed     text[];
-    v_places     timestamptz[];   -- by fair_key; -infinity: the job has none yet. Null elements would make each read slow
+    v_places     timestamptz[];   -- by fair_key; -infinity: the job has none yet
     v_queues     text[];          -- the queues to wake at the end, with their priorities and times
     v_priorities smallint[];
     v_at         timestamptz[];
@@ -296,8 +322,8 @@ begin
               into v_places
               from (select n.queue, n.priority, n.fair_weight,
                            case when n.run_at <= v_now and not n.gated then n.fair_key end as key
-                      from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n order by n.ord) n;
-            v_places := array(select coalesce(p.at, '-infinity') from unnest(v_places) as p (at));
+                      from {schema}.new_jobs(enqueue_many.jobs, case when v_each ? 'fair_key' then v_each - 'payload' else v_each end, v_now) n
+                     order by n.ord) n;
         end if;
         with added as (
             insert into {schema}.job as j (id, run_at, gated, {new_columns}, {kept_names})

@@ -15,17 +15,18 @@
 
 -- turn_places: the places of jobs that are due now. Internal.
 --
--- Params   p_queues, p_priorities, p_keys, p_weights: arrays of one length. A job without a key gets no place.
+-- Params   p_queues, p_priorities, p_keys, p_weights: arrays of one length. A job without a key gets -infinity,
+--          because null elements would make each read of the result slow.
 --          p_not: jobs that are not counted as earlier ones of their keys.
 -- Returns  the places, in the same order. The first one of each key is not in the future.
 -- Index    job_fair once per key; job_lane once per lane, from its published mark.
 create or replace function {schema}.turn_places(
     p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
 ) returns timestamptz[]
-language plpgsql {pinned_scans} as $fn$
+language plpgsql {pinned_scans} set enable_sort = off as $fn$
 declare
     v_now      timestamptz := clock_timestamp();
-    v_places   timestamptz[] := array_fill(null::timestamptz, array[cardinality(p_keys)]);
+    v_places   timestamptz[] := array_fill('-infinity'::timestamptz, array[cardinality(p_keys)]);
     v_queue    text;
     v_priority integer;
     v_next     timestamptz;  -- the place of the job that is next in the lane
@@ -36,12 +37,14 @@ declare
     r          record;
 begin
     for r in
-        select n.queue, n.priority, n.key, array(select unnest(array_agg(n.turn)) order by 1) as turns,
-               min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
-          from unnest(p_queues, p_priorities, p_keys, p_weights) with ordinality as n (queue, priority, key, weight, turn)
-         where n.key is not null
-         group by n.queue, n.priority, n.key
-         order by n.queue, n.priority
+        select k.queue, k.priority, k.key, array(select unnest(k.turns) order by 1) as turns, k.weights_differ
+          from (select n.queue, n.priority, n.key, array_agg(n.turn) as turns, min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
+                  from (select unnest(p_queues), unnest(p_priorities), unnest(p_keys), unnest(p_weights),
+                               generate_series(1, cardinality(p_keys))) as n (queue, priority, key, weight, turn)
+                 where n.key is not null
+                 group by n.queue, n.priority, n.key
+                offset 0) k  -- so that the keys are sorted, and not the jobs
+         order by k.queue, k.priority
     loop
         if (v_queue, v_priority) is distinct from (r.queue, r.priority) then
             v_queue := r.queue;
