@@ -10,6 +10,7 @@ of that size has few pages, so the test also counts the rows and index entries t
 
 import json
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,10 +19,12 @@ from typing import Any
 import psycopg
 import pytest
 
+from supervisor import Job, Unavailable, cancel_jobs, delete_jobs, handler, reschedule_jobs, retry_jobs, signal
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.queries.queues import Counting
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark
+from supervisor.testing import drain
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.queue import Conn, Held, move_session, new_session_id, open_session, settle, sweep, work
@@ -185,6 +188,48 @@ def test_no_hot_statement_scans_or_sorts_jobs(db: Database, statistics: str) -> 
         # cancel_job sorts the jobs that it was given, to lock them in its order.
         assert [item for item in wrong if item[1] != "Sort of jobs" or "j.id = any (p_ids)" not in item[0]] == []
         explained.conn.close()
+
+
+@handler("plans.waits", fair_key="tenant {n}")
+def waits(job: Job, n: int) -> None:
+    job.step("first", abs, n)
+    job.wait_for(f"go {n}")
+    job.sleep("rest", 60)
+
+
+@handler("plans.lacks", needs="provider")
+def lacks() -> None:
+    raise Unavailable("provider")
+
+
+@pytest.mark.pg("15")
+def test_no_look_up_by_id_reads_a_whole_partial_index(db: Database) -> None:
+    """Plans are cached while these indexes are empty. Each job would then read the entries of all that wait."""
+    explained = Explained(db)
+    conn = explained.conn
+    conn.execute("vacuum analyze")
+    explained.begin()
+    ids = [waits.enqueue(conn, n=n).id for n in range(8)] + [lacks.enqueue(conn).id for _ in range(8)]
+    drain(conn)
+    signal(conn, "go 0")
+    drain(conn)
+    for one in ids:
+        reschedule_jobs(conn, [one], in_=0)
+        cancel_jobs(conn, [one])
+        retry_jobs(conn, [one])
+    conn.execute("select waits_for from supervisor.jobs where id = %s", [ids[1]])
+    delete_jobs(conn, ids)
+    partial = {name for (name,) in db.rows("select indexrelid::regclass::text from pg_index where indpred is not null")}
+    scans = [(query, node) for query, plan in explained.plans for node in nodes(plan) if "Index Name" in node]
+    assert {"step_pkey", "need_job_pkey"} <= {node["Index Name"] for _, node in scans}
+    assert {
+        (node["Index Name"], query)
+        for query, node in scans
+        if f"supervisor.{node['Index Name']}" in partial
+        and "Index Cond" not in node
+        and re.search(r"\b(job_)?id = ", node.get("Filter", ""))
+    } == set()
+    conn.close()
 
 
 @pytest.mark.pg("15")

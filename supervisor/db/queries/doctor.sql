@@ -34,8 +34,8 @@ select 'stuck', y.id
         where j.queue = l.queue and j.priority = l.priority and j.run_at = {parked_at}
         order by j.run_at, j.id + 0 limit %(limit)s) y
  where y.lease is null and not exists (select from {schema}.gated g where g.job_id = y.id and g.gate is not null)
-   and not exists (select from {schema}.step s where s.job_id = y.id and s.state = 'waiting')
-   and not exists (select from {schema}.need_job w where w.job_id = y.id and w.waits)
+   and not exists (select from {schema}.step s where s.job_id = y.id and s.state || '' = 'waiting')
+   and not exists (select from {schema}.need_job w where w.job_id = y.id and coalesce(w.waits, false))
 
 
 -- doctor_history: find the next days that have no partition of history, and count the rows in the default partition.

@@ -35,7 +35,7 @@ _OWN_MEMBERS: Final = """
 select j.id
   from {schema}.step s
   join {schema}.job j on j.id = any (s.jobs)
- where s.job_id = %s and s.state = 'waiting' and j.headers ->> %s::text = s.job_id::text
+ where s.job_id = %s and s.state || '' = 'waiting' and j.headers ->> %s::text = s.job_id::text
  order by j.id
 """
 

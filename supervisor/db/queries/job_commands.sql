@@ -18,8 +18,8 @@ select count(*) filter (where x.queued is null and not x.buried or x.queued = 'w
                            when j.run_at > now() and j.claims > coalesce((
                                 select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
                                  where e.value ->> 'event' = 'retried'), 0)
-                                and exists (select from {schema}.step s where s.job_id = j.id and s.state = 'waiting')
-                                and not exists (select from {schema}.need_job w where w.job_id = j.id and w.waits) then 'went on'
+                                and exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'waiting')
+                                and not exists (select from {schema}.need_job w where w.job_id = j.id and coalesce(w.waits, false)) then 'went on'
                            else 'open' end
                  from {schema}.job j where j.id = i.id) as queued,
               exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
@@ -53,7 +53,7 @@ select id, what from {schema}.cancel_job(%(ids)s::bigint[], make_interval(secs =
 -- Returns  id, the new time, and what the job waited for before this statement: need, sleep (also a step's pause),
 --          signal, jobs, message; null: none of these.
 select m.id, to_json(m.run_at) #>> '{}',
-       coalesce((select 'need' from {schema}.need_job w where w.job_id = m.id and w.waits),
+       coalesce((select 'need' from {schema}.need_job w where w.job_id = m.id and coalesce(w.waits, false)),
                 (select case when s.state = 'begun' then 'sleep' else s.kind end from {schema}.step s
                   where s.job_id = m.id and s.seen is distinct from 0
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)

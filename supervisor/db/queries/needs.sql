@@ -10,7 +10,7 @@ select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.
 
 
 -- need_of_job: the name of the need that a job waits for; no row if there is none.
-select w.need from {schema}.need_job w where w.job_id = %(id)s and w.waits
+select w.need from {schema}.need_job w where w.job_id = %(id)s and coalesce(w.waits, false)
 
 
 -- close_need: hold the jobs that need something. See functions/049_needs.sql.

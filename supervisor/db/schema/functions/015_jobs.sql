@@ -33,7 +33,7 @@ select j.id,
        null::text as reason, j.last_error, j.errors, j.cancel_at, j.payload, j.headers,
        coalesce(case when n.waits then 'need' end,
                 case when j.gated and j.lease is null
-                     then (select w.kind from {schema}.step w where w.job_id = j.id and w.state = 'waiting' order by w.place limit 1)
+                     then (select w.kind from {schema}.step w where w.job_id = j.id and w.state || '' = 'waiting' order by w.place limit 1)
                 end, ({gate_names})[g.gate]) as waits_for, g.ordering_key, g.concurrency_key, g.rate_key,
        case when j.progress_at >= j.started_at then j.progress end as progress,
        case when j.progress_at >= j.started_at then j.progress_note end as progress_note,
@@ -42,7 +42,7 @@ select j.id,
   from {schema}.job j
   left join {schema}.session s on s.id = j.lease
   left join {schema}.gated g on j.gated and g.job_id = j.id
-  left join {schema}.need_job n on j.run_at = {parked_at} and j.lease is null and n.job_id = j.id and n.waits
+  left join {schema}.need_job n on j.run_at = {parked_at} and j.lease is null and n.job_id = j.id and coalesce(n.waits, false)
 union all
 select d.id, d.status, d.queue, d.kind, d.priority, d.run_at,
        d.attempts, d.max_attempts, d.crashes, d.max_crashes, false, d.claims,

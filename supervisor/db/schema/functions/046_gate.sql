@@ -357,7 +357,7 @@ begin
     if v_free is not null then
         update {schema}.job j set run_at = v_now where j.id = any (v_free);
         perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-         where j.id = any (v_free) and j.fair_key is not null having count(*) > 0;
+         where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
         perform {schema}.tell_let_in(v_free);
     end if;
     perform {schema}.tell_gates(v_now);
@@ -419,7 +419,7 @@ begin
      where g.job_id = p_id
     returning g.* into v_gated;
     -- The job no longer waits in a step. If it is retried, its next run begins to wait again.
-    update {schema}.step s set state = 'woken' where s.job_id = p_id and s.state = 'waiting';
+    update {schema}.step s set state = 'woken' where s.job_id = p_id and s.state || '' = 'waiting';
     perform {schema}.freed(
         array[case when v_gated.gate = {cancelled_gate} or not v_gated.ordering_hold then v_gated.ordering_key end],
         array[v_gated.concurrency_key]);

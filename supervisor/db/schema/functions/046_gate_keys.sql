@@ -63,7 +63,7 @@ begin
     perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;
     with free as (
         update {schema}.gated g set ordering_hold = false
-         where g.job_id = any (p_ids) and g.gate = {dead_gate} and g.ordering_hold and g.ordering_key is not null
+         where g.job_id = any (p_ids) and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null
         returning g.job_id, g.ordering_key)
     select array_agg(f.job_id order by f.job_id), array_agg(f.ordering_key) into v_ids, v_keys from free f;
     perform {schema}.freed(v_keys, null);

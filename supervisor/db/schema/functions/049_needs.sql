@@ -119,7 +119,7 @@ begin
            headers = j.headers || jsonb_build_object({need_header} || p_need, (extract(epoch from p_now) * 1000000)::bigint::text)
      where j.id = any (v_free || v_gated);
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-     where j.id = any (v_free) and j.fair_key is not null having count(*) > 0;
+     where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
     update {schema}.need_job w set waits = false, since = p_now, not_before = null
      where w.job_id = any (p_ids)
        and (w.job_id = any (v_free || v_gated)

@@ -104,7 +104,7 @@ declare
 begin
     for r in
         select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
-         where j.id = any (p_ids) and j.fair_key is not null and j.lease is null and j.run_at < {schema}.parked_at()
+         where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null and j.run_at < {schema}.parked_at()
          order by j.id
            for update skip locked
     loop
@@ -176,7 +176,7 @@ begin
                  union all
                 select null, l.fair_key, greatest(l.turn, v_next) from lasts l) x)
     update {schema}.gated g set turn = d.turn from dealt d
-     where g.job_id = d.id and g.gate = p_gate and g.due_at <= p_now;
+     where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
     get diagnostics v_dealt = row_count;
     if v_dealt < cardinality(v_ids) or v_dealt = c_most then
         insert into {schema}.gate_note (at, gate, key)

@@ -178,7 +178,7 @@ begin
     end if;
     return query select 0, null::text, null::text, null::float8, null::float8;
     update {schema}.step s set state = 'woken'
-     where s.job_id = p_id and s.state = 'waiting'
+     where s.job_id = p_id and s.state || '' = 'waiting'
        and (s.name, s.number) not in (select w.name collate "C", w.number from unnest(p_names, p_numbers) as w (name, number));
     insert into {schema}.step as s (job_id, name, number, place, kind, state, began_at, until, signal, origin)
     select p_id, w.name, w.number, w.place, w.kind, 'waiting', v_now,

@@ -19,7 +19,7 @@ declare
     v_noted  boolean;
 begin
     select min(coalesce(s.until, {schema}.parked_at())), bool_or(s.kind <> 'sleep') into v_until, v_noted
-      from {schema}.step s where s.job_id = p_id and s.state = 'waiting';
+      from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting';
     if v_noted then
         insert into {schema}.gate_note (gate, key) values ({step_gate}, 'j:' || p_id);
         perform {schema}.tell_gates(clock_timestamp());
@@ -70,7 +70,7 @@ begin
                        or not exists (select from {schema}.job j where j.id = r.job_id and j.lease is null);
             with over as materialized (
                 select s.name, s.number from {schema}.step s
-                 where s.job_id = r.job_id and s.state = 'waiting'
+                 where s.job_id = r.job_id and s.state || '' = 'waiting'
                    and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs)
                         or s.kind = 'message' and exists (select from {schema}.message m
                                                            where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))),
@@ -91,7 +91,7 @@ begin
             continue when v_at is null;
             if {schema}.set_due(r.job_id, v_at) is null then
                 update {schema}.job j set run_at = v_at where j.id = r.job_id;
-                perform {schema}.take_turns(array[j.id]) from {schema}.job j where j.id = r.job_id and j.fair_key is not null;
+                perform {schema}.take_turns(array[j.id]) from {schema}.job j where j.id = r.job_id and num_nonnulls(j.fair_key) = 1;
                 v_ids := v_ids || r.job_id;
             end if;
         end loop;

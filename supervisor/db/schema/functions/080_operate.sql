@@ -17,7 +17,7 @@ begin
            select from {schema}.job j
              join {schema}.gated w on w.job_id = j.id and w.gate in ({parents_gate}, {order_gate})
             where j.unique_key = d.unique_key
-              and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and g.ordering_hold
+              and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false)
                                                           and g.ordering_key = w.ordering_key)
                    or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold')));
     perform {schema}.await_follow_ups(p_ids);
@@ -36,7 +36,7 @@ begin
     select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
     update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-     where j.id = any (v_back) and j.fair_key is not null having count(*) > 0;
+     where j.id = any (v_back) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
     if v_gated is not null then
         perform {schema}.reopen_steps(v_gated);
         perform {schema}.enter_gates(v_gated);
@@ -181,7 +181,7 @@ begin
             perform {schema}.move_waits(v_job.id, v_at);
         end if;
         if v_job.run_at = {schema}.parked_at() then  -- it would take the turn of a probe
-            update {schema}.need_job w set waits = false where w.job_id = v_job.id and w.waits;
+            update {schema}.need_job w set waits = false where w.job_id = v_job.id and coalesce(w.waits, false);
         end if;
         v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;
         update {schema}.job j

@@ -132,7 +132,7 @@ begin
     delete from {schema}.stream_event e where e.job_id = any (v_ids);
     delete from {schema}.stream_part p where p.job_id = any (v_ids);
     delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
-     where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids) and x.call_id is not null));
+     where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids)));
     delete from {schema}.run_log l where l.job_id = any (v_ids);
     delete from {schema}.stack s where s.job_id = any (v_ids);
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
