@@ -38,6 +38,16 @@ class Block(NamedTuple):
         """The name of the file that it shows, if it has one."""
         return next((word for word in self.words if "." in word), None)
 
+    @property
+    def is_fragment(self) -> bool:
+        """Whether it says that no test runs it."""
+        return "fragment" in self.words
+
+    @property
+    def test(self) -> str | None:
+        """The file of tests/ that it names as its test, without `.py`."""
+        return next((word.removeprefix("test=") for word in self.words if word.startswith("test=")), None)
+
 
 def written() -> list[Path]:
     """The README and the pages of docs/ that people write."""

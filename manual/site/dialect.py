@@ -54,7 +54,7 @@ def _indent_lists(lines: list[str], tokens: list[Token]) -> None:
 
 def _fence(fence: re.Match[str]) -> str:
     block = Block.of(fence)
-    options = [f".{block.language or 'text'}", *([".fragment"] if "fragment" in block.words else [])]
+    options = [f".{block.language or 'text'}", *([".fragment"] if block.is_fragment else [])]
     if title := block.file or next((_TERMINALS[word] for word in block.words if word in _TERMINALS), None):
         options.append(f'title="{title}"')
     start = fence["indent"] + fence["marks"]

@@ -2,11 +2,8 @@
 
 import ast
 import inspect
-import re
-import textwrap
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -20,8 +17,7 @@ from supervisor.model.handler import _registry
 from tests.support.database import Database
 from tests.support.libraries import Async, address
 from tests.support.packages import psycopg2
-
-DOCS = Path(__file__).parents[2] / "docs"
+from tests.support.pages import examples
 
 
 class Customer(models.Model):
@@ -50,10 +46,8 @@ def kinds() -> Iterator[None]:
     _registry.update(before)
 
 
-def examples(page: str) -> list[str]:
-    found = re.findall(r"^```python\n(.*?)^```$", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
-    assert found, f"no examples in {page}"
-    return [textwrap.dedent(one) for one in found]
+def printed(page: str) -> list[str]:
+    return [block.code for block in examples(page, __file__)]
 
 
 async def execute(text: str, **names: Any) -> None:
@@ -69,7 +63,7 @@ def run_sync(text: str, **names: Any) -> None:
 
 def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    on_django, on_session, *_, on_psycopg2 = examples("adapters.md")
+    on_django, on_session, *_, on_psycopg2 = printed("adapters.md")
     with closing(psycopg2().connect(shop.conninfo)) as conn:
         run_sync(on_psycopg2, conn=conn)
     run_sync(on_django, Customer=Customer)
@@ -81,7 +75,7 @@ def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Da
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 async def test_the_awaited_ones_too(driver: str, open_async: Async, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    _, _, on_async_session, on_asyncpg, _ = examples("adapters.md")
+    _, _, on_async_session, on_asyncpg, _ = printed("adapters.md")
     at = address(shop)
     async with open_async.engine(driver) as engine:
         await execute(on_async_session, Customer=Mapping, async_engine=engine)
@@ -102,7 +96,7 @@ def test_the_examples_of_testing(shop: Database) -> None:
     def always_fails() -> None:
         raise ValueError
 
-    alone, jobs, plugin = examples("testing.md")
+    alone, jobs, plugin = printed("testing.md")
     run_sync(alone, send_welcome=send_welcome, conn=shop.connect(autocommit=False))
     run_sync(jobs, send_welcome=send_welcome, always_fails=always_fails)
     assert plugin == 'pytest_plugins = ["supervisor.testing.pytest"]\n'

@@ -7,7 +7,6 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -25,6 +24,7 @@ from supervisor.db.schema.script import script
 from supervisor.runtime.version import VERSION, older, older_in_sql
 from tests.support.database import Database
 from tests.support.libraries import url
+from tests.support.pages import examples
 from tests.support.roles import Roles
 from tests.support.servers import Server
 from tests.support.warm import run
@@ -162,8 +162,7 @@ def test_the_command_prints_it_without_a_database() -> None:
 
 
 def test_the_filter_of_the_manual_keeps_autogenerate_from_dropping_the_queue(db: Database) -> None:
-    page = (Path(__file__).parents[2] / "docs/upgrades.md").read_text()
-    [code] = re.findall(r"^```python\n(def include_name.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    [example] = examples("upgrades.md", __file__)
     dropped = []
 
     def configure(connection: sqlalchemy.Connection, target_metadata: sqlalchemy.MetaData, **options: object) -> None:
@@ -172,5 +171,5 @@ def test_the_filter_of_the_manual_keeps_autogenerate_from_dropping_the_queue(db:
 
     with sqlalchemy.create_engine(url(db, "psycopg"), poolclass=sqlalchemy.NullPool).connect() as conn:
         context = SimpleNamespace(configure=configure)
-        exec(code, {"context": context, "connection": conn, "target_metadata": sqlalchemy.MetaData()})
+        exec(example.code, {"context": context, "connection": conn, "target_metadata": sqlalchemy.MetaData()})
     assert dropped == ["effects"]

@@ -14,6 +14,7 @@ from deploy.kubernetes import generate
 from supervisor.runtime.stop_budget import needed_s
 from tests.deploy import shipped
 from tests.deploy.shipped import CHART, ROOT, VARIANTS, Manifest, chart, full_chart, kustomized, of_kind, tool
+from tests.support.pages import examples
 
 MIGRATE = "supervisor-migrate"
 ONLY_HELM = ("helm.sh/", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "checksum/settings")
@@ -259,8 +260,6 @@ def test_a_value_that_cannot_work_is_refused_with_its_cause(value: str, message:
 
 
 def test_the_values_on_the_page_of_the_chart_render() -> None:
-    examples = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/helm.md").read_text(encoding="utf-8"), re.DOTALL)
-    assert examples
     default = chart()
-    for example in examples:
-        assert chart(**yaml.safe_load(example)) != default
+    for example in [*examples("helm.md", __file__), *examples("fleet.md", __file__)]:
+        assert chart(**yaml.safe_load(example.code)) != default

@@ -20,6 +20,7 @@ from supervisor.parent.common import MOST_LINKS
 from supervisor.runtime import exit_codes
 from tests.deploy.shipped import ROOT
 from tests.deploy.stack import IMAGE, Stack, timed
+from tests.support.pages import examples
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
@@ -275,10 +276,8 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "containers.md").read_text(encoding="utf-8")
-    recipe = re.search(r"```dockerfile\n(.*?)```", page, re.DOTALL)
-    assert recipe
-    (tmp_path / "Dockerfile").write_text(recipe[1])
+    [recipe] = examples("containers.md", __file__)
+    (tmp_path / "Dockerfile").write_text(recipe.code)
     (tmp_path / "requirements.txt").write_text("iniconfig\n")
     (tmp_path / "handlers").mkdir()
     (tmp_path / "handlers" / "__init__.py").write_text("import iniconfig\n")

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from manual.pages import anchors, prose
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
 from tests.deploy.shipped import ROOT
@@ -100,16 +101,9 @@ def test_an_extra_that_is_not_there_is_named_with_those_that_are() -> None:
     assert ", dashboard, " in done.stderr
 
 
-def anchors(text: str) -> set[str]:
-    """The anchors of a page's headings, as they are made for links."""
-    headings = re.findall(r"^#+ (.*)$", re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_links_of_a_page_lead_somewhere(page: Path) -> None:
-    prose = re.sub(r"^```.*?^```", "", page.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
-    for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose):
+    for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose(page.read_text(encoding="utf-8"))):
         target = page.parent / path if path else page
         assert target.exists(), path
         assert not anchor or anchor in anchors(target.read_text(encoding="utf-8")), f"{path}#{anchor}"

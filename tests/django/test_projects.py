@@ -14,6 +14,7 @@ from supervisor import enqueue
 from supervisor.django.interface import IN_DJANGO
 from tests.support.database import Database
 from tests.support.packages import PSYCOPG2, beside
+from tests.support.pages import examples
 
 ROOT: Final = Path(__file__).parents[2]
 TASKS: Final = "django.tasks" if IN_DJANGO else "django_tasks"
@@ -292,3 +293,35 @@ def test_code_that_imports_django_tasks_gets_its_signals_and_exceptions(project:
     )
     printed = project.shell(OF_THE_PACKAGE).split()
     assert printed == ["task_enqueued"] * 2 + ["task_started", "task_finished"] * 2 + ["caught"] * 4
+
+
+ORDER: Final = """
+from django.db import models
+
+class Order(models.Model):
+    email = models.TextField()
+    status = models.TextField(default="new")
+"""
+
+
+def test_the_examples_of_the_page_work_as_they_are_printed(project: Project, db: Database) -> None:
+    settings, migrate, tasks, view, run, options, handler, tests = (one.code for one in examples("django.md", __file__))
+    own = settings.replace("# ...", '"shop",') + 'ROOT_URLCONF = "urls"\nMIDDLEWARE = []\n'
+    project.settings(own.replace('"django_tasks",', "") if IN_DJANGO else own)
+    declared, enqueued = options.split("\n\n\n")
+    project.write("urls.py", "urlpatterns = []")
+    project.write("shop/models.py", ORDER)
+    project.write("shop/tasks.py", "\n".join([tasks, declared, handler]))
+    project.write("shop/tests.py", tests)
+    project.manage("makemigrations", "shop")
+    project.manage(*migrate.partition("#")[0].split()[2:])
+    names = "from django.db import connection, transaction\nfrom shop.tasks import *\nemail = 'ann@example.org'\n"
+    project.shell(f"{names}{view}{enqueued}confirm.enqueue(connection, order_id=order.pk)")
+
+    assert run == "python manage.py supervisor run\n"
+    project.run()
+
+    done = db.rows("select kind from supervisor.jobs where status = 'done'")
+    assert set(done) == {("shop.tasks.write_receipt",), ("shop.tasks.sync_stock",), ("order.confirm",)}
+    assert db.rows("select email, status from shop_order") == [("ann@example.org", "confirmed")]
+    assert "Ran 1 test" in project.manage("test", "--keepdb", "--no-input")

@@ -38,8 +38,8 @@ from supervisor.pydantic_ai import JobDurability, steps_of
 from supervisor.runtime import encryption
 from supervisor.testing import survives
 from tests.durable.stage import DAY, db, key, shared_dbs, stage
+from tests.support.pages import examples
 from tests.support.queue import Holder
-from tests.support.service import ROOT
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
 
@@ -349,11 +349,11 @@ async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db)
     run = Writer(db)
     run.write(*chunks(1, "s", "ab"))
     run.holder.settle([run.job], "dead")
-    [route] = re.findall(r"```python\n(@app.*?)```", (ROOT / "docs/streams.md").read_text(), re.DOTALL)
+    [route] = examples("streams.md", __file__)
     app = fastapi.FastAPI()
     async with Results(db.conninfo) as results, httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
         names = {"Annotated": Annotated, "Header": fastapi.Header, "StreamingResponse": StreamingResponse}
-        exec(route, {**names, "app": app, "results": results, "server_sent_events": server_sent_events})
+        exec(route.code, {**names, "app": app, "results": results, "server_sent_events": server_sent_events})
         answer = await client.get(f"http://app/jobs/{run.id}/text", headers={"Last-Event-ID": "1"})
     assert answer.headers["content-type"].startswith("text/event-stream")
     assert re.findall("event: (.*)", answer.text) == ["taken_back", "end"]

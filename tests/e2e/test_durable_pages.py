@@ -14,11 +14,11 @@ from bench.tools.ports import free_port
 from supervisor import result_of
 from tests.support import warm
 from tests.support.database import Database
+from tests.support.pages import examples
 from tests.support.servers import Server
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
-BLOCK = re.compile(r"^```\w+ (\S+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 WAITING = "select count(*)::int from supervisor.step where state = 'waiting'"
 TWO_WEEKS_LATER = """
@@ -52,7 +52,7 @@ with psycopg.connect(sys.argv[1]) as conn:
 
 def blocks(page: str, place: Path) -> dict[str, str]:
     """The named blocks of *page*. Those that are files are written to *place*."""
-    found = dict(BLOCK.findall((ROOT / "docs" / page).read_text()))
+    found = {block.words[0]: block.code for block in examples(page, __file__) if block.language != "text"}
     for name, text in found.items():
         if name.endswith(".py"):
             (place / name).write_text(text)
@@ -224,6 +224,6 @@ def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: b
         assert "2 passed" in done.stdout, done.stdout
         return
     assert "1 failed, 1 passed" in done.stdout, done.stdout
-    [printed] = re.findall(r"it fails:\n\n```\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL)
+    [printed] = [block.code for block in examples("testing.md", __file__) if block.language == "text"]
     for line in printed.splitlines():
         assert line in done.stdout

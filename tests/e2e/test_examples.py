@@ -5,7 +5,6 @@ examples share one, on the Python of this run.
 """
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from typing import Final
 import pytest
 
 from tests.support.packages import installed
+from tests.support.pages import examples
 from tests.support.servers import Server
 from tests.support.sizes import FULL
 from tests.support.tools import missing
@@ -66,25 +66,21 @@ def test_an_example_passes_its_tests(
     assert "skipped" not in done.stdout, done.stdout
 
 
-PAGES: Final = [*sorted((ROOT / "docs").glob("from-*.md")), ROOT / "docs/flask.md"]
+#: The example that each block of a page is taken from.
+SHOWN: Final = {
+    "flask.md": ["flask"] * 4,
+    "from-arq-rq-dramatiq.md": ["arq_rq_dramatiq"],
+    "from-celery.md": ["celery"] * 2,
+    "from-django-tasks.md": ["django_tasks"],
+    "tenants.md": ["tenant_schemas", "tenant_databases"],
+}
 
 
-def test_the_page_on_tenants_shows_the_files_that_are_tested() -> None:
-    text = (ROOT / "docs/tenants.md").read_text(encoding="utf-8")
-    shown = re.findall(r"\]\(examples/(\w+)\):\n\n```python (\S+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-    assert len(shown) == 2
-    for example, name, code in shown:
-        assert code in (ROOT / "docs/examples" / example / name).read_text(encoding="utf-8"), name
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_a_page_shows_the_files_that_are_tested(page: Path) -> None:
-    text = page.read_text(encoding="utf-8")
-    [example] = set(re.findall(r"\]\(examples/(\w+)\)", text))
-    shown = re.findall(r"^```python (\S+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-    assert shown
-    for name, code in shown:
-        assert code in (ROOT / "docs/examples" / example / name).read_text(encoding="utf-8"), name
+@pytest.mark.parametrize("page", SHOWN)
+def test_a_page_shows_the_files_that_are_tested(page: str) -> None:
+    for block, example in zip(examples(page, __file__), SHOWN[page], strict=True):
+        assert f"](examples/{example})" in (ROOT / "docs" / page).read_text(encoding="utf-8")
+        assert block.code in (ROOT / "docs/examples" / example / block.file).read_text(encoding="utf-8"), block.file
 
 
 def interpreter(version: str) -> str:

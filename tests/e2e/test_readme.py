@@ -5,18 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.packages import ROOT, NewUser, repository, wheel
+from tests.support.packages import NewUser, repository, wheel
+from tests.support.pages import examples
 from tests.support.sizes import FULL
-
-
-def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
 
 
 @pytest.mark.timeout(600)  # installing waits for downloads
 @pytest.mark.parametrize("source", ["wheel", "clone"] if FULL else ["wheel"])
 def test_a_new_user_sees_a_job_run(source: str, tmp_path: Path) -> None:
-    [welcome], (targets, first) = blocks("python"), blocks("sh")
+    targets, welcome, first = (block.code for block in examples("README.md", __file__))
     assert re.findall(r"^make (\w+)", targets, re.MULTILINE) == ["demo", "test"]  # .ci/run runs them in a fresh clone
     user = NewUser(tmp_path)
     if source == "clone":

@@ -1,7 +1,6 @@
 """The example of docs/outbox.md, as it stands there: an order in one database becomes an invoice in another."""
 
 import os
-import re
 import shlex
 import subprocess
 import sys
@@ -14,10 +13,9 @@ import pytest
 from tests.support import warm
 from tests.support.brokers import Nats
 from tests.support.database import Database
+from tests.support.pages import examples
 from tests.support.relay import REPO
 from tests.support.servers import Server
-
-BLOCK = re.compile(r"^```(\w+) (\S+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture
@@ -43,10 +41,10 @@ def started(script: str, env: dict[str, str], place: Path) -> subprocess.Popen[b
 async def test_the_example_works_as_it_stands(
     db: Database, billing: Database, nats: Nats, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    blocks = {name: (kind, text) for kind, name, text in BLOCK.findall((REPO / "docs/outbox.md").read_text())}
+    blocks = {block.words[0]: block.code for block in examples("outbox.md", __file__)}
     assert blocks.keys() == {"shop.py", "billing.py", "relay", "billing"}
     for name in ("shop.py", "billing.py"):
-        (tmp_path / name).write_text(blocks[name][1])
+        (tmp_path / name).write_text(blocks[name])
     billing.execute("create table invoice (order_id bigint, total numeric)")
     client = await nats_client.connect(nats.url)
     await client.jetstream().add_stream(name=f"orders-{db.name}", subjects=["orders.>"])
@@ -56,7 +54,7 @@ async def test_the_example_works_as_it_stands(
     env["SUPERVISOR_RUN_DIR"] = str(tmp_path / "run")
     for name, value in (("SHOP", db.conninfo), ("BILLING", billing.conninfo), ("BROKER", nats.url)):
         monkeypatch.setenv(name, value)
-    roles = [started(blocks[name][1], env, tmp_path) for name in ("relay", "billing")]
+    roles = [started(blocks[name], env, tmp_path) for name in ("relay", "billing")]
     try:
         subprocess.run([sys.executable, "shop.py", db.conninfo], cwd=tmp_path, env=env, check=True)
         billing.wait_for("select count(*)::int from invoice", 3, 40)

@@ -1,10 +1,8 @@
 """Batch handlers: what can be declared, how items go there and back, and what one call returns for each job."""
 
 import json
-import re
 from dataclasses import dataclass, field
 from datetime import date
-from pathlib import Path
 from typing import Any, NotRequired
 
 import pytest
@@ -15,8 +13,7 @@ from supervisor import Batch, Job, Retry, handler, on_worker_start
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
 from supervisor.model.hooks import hooks
 from supervisor.testing import run, run_job
-
-PAGE = Path(__file__).parents[2] / "docs" / "batches.md"
+from tests.support.pages import examples
 
 
 @dataclass
@@ -140,13 +137,13 @@ def test_a_run_in_a_test_is_a_call_for_one_job() -> None:
 
 
 def test_the_example_of_the_page_works_as_it_is_printed() -> None:
-    application, *_ = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    [application] = examples("batches.md", __file__)
 
     async def write_to_index(texts: dict[int, str]) -> set[int]:
         return {id_ for id_, text in texts.items() if not text}
 
     names: dict[str, Any] = {"__name__": "page", "write_to_index": write_to_index}
-    exec(application, names)
+    exec(application.code, names)
     assert run(names["update"], names["Document"](7, "text")).status == "done"
     assert run(names["update"], names["Document"](7)).due_in_s == 60
 

@@ -2,11 +2,9 @@
 
 import asyncio
 import contextvars
-import re
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,11 +14,9 @@ from supervisor.errors import InvalidHook, InvalidJob
 from supervisor.model.hooks import hooks
 from supervisor.testing import provide, run, run_async, run_job
 from supervisor.worker.hooks import RunningHooks, StartFailed
+from tests.support.pages import examples
 
 tenant: contextvars.ContextVar[str] = contextvars.ContextVar("tenant", default="none")
-
-
-PAGE = Path(__file__).parents[2] / "docs" / "hooks.md"
 
 
 class Client:
@@ -360,7 +356,7 @@ def test_a_test_runs_the_hooks_that_its_handler_uses_and_can_replace_them() -> N
 
 
 def test_the_examples_of_the_page_run_as_they_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    application, _, its_test = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    application, its_test = (block.code for block in examples("hooks.md", __file__))
     names: dict[str, Any] = {"__name__": "page"}
     exec(application, names)
     exec(its_test, names)
