@@ -108,7 +108,7 @@ def test_a_claim_steps_over_a_job_that_is_being_moved(db: Database) -> None:
 
 def test_a_parked_job_and_bad_times_are_refused(db: Database) -> None:
     [parked] = enqueue(db.connect())
-    db.execute("alter table supervisor.job drop constraint job_times_check")
+    db.execute("alter table supervisor.job drop constraint job_values_check")
     db.execute("update supervisor.job set run_at = 'infinity'")
     assert db.rows(MOVE, [[parked], None, None]) == []
     for at, delay in (
