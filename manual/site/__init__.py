@@ -25,7 +25,6 @@ __all__ = ["DeadLink", "build"]
 _HERE: Final = Path(__file__).parent
 _THEME: Final = (_HERE / "style.css", _HERE / "tables.js", ROOT / "supervisor" / "dashboard" / "static" / "icon.svg")
 _NOT_SEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n"
-_SEARCHED_LAST: Final = "---\nsearch:\n  boost: 0.3\n---\n"
 
 
 def build(root: Path, target: Path) -> None:
@@ -40,7 +39,7 @@ def build(root: Path, target: Path) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         work = Path(temporary)
         for name, text in folder.pages.items():
-            search = _SEARCHED_LAST if name == "CHANGELOG.md" else "" if name in listed else _NOT_SEARCHED
+            search = "" if name in listed else _NOT_SEARCHED
             _write(work / "docs" / name, (search + dialect.converted(text)).encode())
         for name, path in (folder.pictures | {path.name: path for path in _THEME}).items():
             _write(work / "docs" / name, path.read_bytes())
