@@ -23,7 +23,7 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     python scripts/requirements.py "$EXTRAS" > requirements.txt \
     && python -m pip --python /opt/supervisor/bin/python install --quiet --only-binary :all: \
        --constraint constraints.txt --requirement requirements.txt
-COPY CHANGELOG.md README.md SECURITY.md LICENSE ./
+COPY CHANGELOG.md CONTRIBUTING.md README.md SECURITY.md LICENSE ./
 COPY docs/ docs/
 # For `supervisor demo`, unless you have removed it.
 COPY handlers/lab.p[y] handlers/
