@@ -276,6 +276,17 @@ def test_a_key_starts_nearly_as_many_jobs_as_its_limit_allows(db: Database, limi
 
 
 @own_db
+def test_a_claim_that_comes_after_the_next_check_delays_the_key_by_no_more_than_its_own_lateness(db: Database) -> None:
+    key = Paced(db, 50, 1, [None] * 3)
+    key.wait(round(US * (look(key.conn).next_s or 0)))
+    note_s = look(key.conn).next_s or 0
+    assert len(key.claim(5)[0]) == 1
+    assert round(note_s * US) <= TICK_US
+    key.wait(round(note_s * US))
+    assert look(key.conn).let_in == 1
+
+
+@own_db
 @pytest.mark.parametrize("spent", [5, 20])
 def test_groups_of_a_fast_key_follow_what_its_runs_really_cost(db: Database, spent: int) -> None:
     key = Paced(db, 2_000, 1, [10] * 1_500)

@@ -21,16 +21,19 @@ import heapq
 import random
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Protocol
 
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
-from supervisor.runtime.clock import DbClock
+from supervisor.runtime.clock import DbClock, remaining
 from supervisor.wire.messages import SetBack, Wake
 
 _ANSWER_S: Final = 0.1
 _MOST_DUE: Final = 1000
 _AT_ONCE_S: Final = 0.001
+_COARSE_S: Final = 0.002  # the loop's timers may be a millisecond off, so a thread sleeps for the rest
+_ON_ITS_WAY_S: Final = 0.0004  # about so long passes from a timer to the claim
 _BLOCKED_S: Final = 0.5
 _LATE_COMMIT_S: Final = 0.2
 _FAR_S: Final = 3600.0
@@ -73,6 +76,8 @@ class Waker:
         self._due: list[float] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
+        self._sleeper = ThreadPoolExecutor(1, thread_name_prefix="waker")
+        self._sleep: asyncio.Future[None] | None = None
 
     # ---- jobs
 
@@ -103,17 +108,27 @@ class Waker:
         self._arm()
 
     def _arm(self) -> None:
-        if not self._due:
+        if not self._due or self._sleep is not None:
             return
         if self._timer is not None:
             if self._timer_at <= self._due[0]:
                 return
             self._timer.cancel()
         self._timer_at = self._due[0]
-        self._timer = asyncio.get_running_loop().call_later(max(0.0, self._timer_at - time.monotonic()), self._ring)
+        self._timer = asyncio.get_running_loop().call_later(remaining(self._timer_at - _COARSE_S), self._near)
+
+    def _near(self) -> None:
+        """Ring on time. A slow rate_key never makes up for a late start: at 50 a second, a millisecond is 5%."""
+        self._timer = None
+        at = self._timer_at - _ON_ITS_WAY_S
+        if remaining(at):
+            self._sleep = asyncio.get_running_loop().run_in_executor(self._sleeper, lambda: time.sleep(remaining(at)))
+            self._sleep.add_done_callback(lambda _: self._ring())
+        else:
+            self._ring()
 
     def _ring(self) -> None:
-        self._timer = None
+        self._sleep = None
         now = time.monotonic()
         rang = False
         while self._due and self._due[0] <= now + _AT_ONCE_S:
@@ -200,7 +215,7 @@ class Waker:
 
     def close(self) -> None:
         """Stop the timers."""
-        for timer in (self._timer, self._blocked):
+        for timer in (self._timer, self._sleep, self._blocked):
             if timer is not None:
                 timer.cancel()
         self._due.clear()

@@ -32,19 +32,21 @@ $fn$;
 -- Returns  at: null for an open job, and for a start in the future: if the clock was set back, that must not block the
 --          key. since: what this start and the later ones have cost. spent: it no longer counts, because a later job has
 --          passed alone. last: no start is later. tid: its place in `rate`; null: the job is admitted or running.
+--          due: when such a job was due.
 -- Reads    both tables in one statement, because the end of a run moves its start from one to the other.
 create or replace function {schema}.starts_of(p_key text)
-returns table (at timestamptz, open boolean, cost integer, grouped boolean, tid tid, since bigint, spent boolean, last boolean)
+returns table (at timestamptz, open boolean, cost integer, grouped boolean, tid tid, due timestamptz, since bigint, spent boolean,
+               last boolean)
 language sql stable as $fn$
     with starts as materialized (
         select case when s.started_at <= clock_timestamp() then s.started_at end as at, false as open, coalesce(s.cost, 1) as cost,
-               s.grouped, s.ctid
+               s.grouped, s.ctid, null::timestamptz as due
           from {schema}.rate s where s.key = p_key
          union all
         select case when j.started_at <= clock_timestamp() then j.started_at end, j.lease is null, coalesce(g.rate_cost, 1),
-               {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) < {schema}.rate_tick(), null
+               {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) < {schema}.rate_tick(), null, j.run_at
           from {schema}.gated g
-         cross join lateral (select j.started_at, j.lease from {schema}.job j where j.id = g.job_id offset 0) j
+         cross join lateral (select j.started_at, j.lease, j.run_at from {schema}.job j where j.id = g.job_id offset 0) j
          where g.rate_key = p_key and g.gate is null)
     select x.*, sum(x.cost) filter (where x.at is not null) over later,
            coalesce(x.at < max(x.at) filter (where not x.grouped) over later, false), x.at = max(x.at) over later
@@ -91,6 +93,7 @@ begin
                select array_agg(d.id) as debts, coalesce(sum(d.cost)::bigint, 0) as owed from {schema}.rate_owed d where d.key = l.key) o
          cross join lateral (
                select sum(x.cost) filter (where x.open) as open, bool_or(x.open and not x.grouped) as open_alone,
+                      max(x.due) filter (where x.open) as open_from,
                       max(x.at) as last_at, bool_and(x.grouped) filter (where x.last) as last_grouped,
                       coalesce(sum(x.cost) filter (where x.at >= l.span_from and not x.spent), 0) as recent,
                       max(x.at + {schema}.rate_step(l.most, l.period, x.since + o.owed)
@@ -105,7 +108,9 @@ begin
         end if;
         v_over := greatest(r.over, v_now);
         if r.open_alone then
-            v_again[r.n] := v_tick + greatest({schema}.rate_step(r.most, r.period, r.open), c_stalled);
+            -- A claim that is only a little late must not cost the key a pause.
+            v_again[r.n] := v_tick + greatest({schema}.rate_step(r.most, r.period, r.open),
+                                              case when r.open_from < v_now - {schema}.rate_tick() then c_stalled end);
         elsif r.step >= {schema}.rate_tick() or r.owed > 0 and {schema}.rate_step(r.most, r.period, r.owed) > c_slack then
             if r.open is not null then
                 v_again[r.n] := v_tick + {schema}.rate_tick();
