@@ -5,6 +5,7 @@ Elsewhere: entries of handlers (test_cron.py); on each kind of connection (tests
 
 import json
 from typing import Any
+from unittest.mock import ANY
 
 import psycopg
 import pytest
@@ -51,9 +52,9 @@ def test_a_schedule_for_each_customer(db: Database) -> None:
     conn.commit()
     row = stored(db, job)
     assert (row["payload"], row["priority"], row["queue"]) == ({"customer": 43}, 7, "default")
-    assert row["headers"] == {"schedule": "report:42", "run_by": "ann"}
+    assert row["headers"] == {"schedule": "report:42", "run_by": "ann", "tick": ANY}
     assert db.value("select start_by is not null from supervisor.job where id = %s", [job])
-    assert stored(db, other)["headers"] == {"h": 1, "schedule": "other", "run_by": None}
+    assert stored(db, other)["headers"] == {"h": 1, "schedule": "other", "run_by": None, "tick": ANY}
     assert stored(db, other)["timeout"] == "00:00:05"
     assert [remove_schedule(conn, "report:42") for _ in range(2)] == [True, False]
     conn.commit()

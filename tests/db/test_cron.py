@@ -321,7 +321,9 @@ def test_paused_and_resumed(db: Database) -> None:
     assert row(db)["paused_by"] == "ann"
     assert look(db) == {}
     assert db.value("select (supervisor.run_schedule('k', by => 'ann')).created") is True
-    assert db.rows("select kind, headers from supervisor.job") == [("k", {"schedule": "k", "run_by": "ann"})]
+    [(kind, headers, created_at)] = db.rows("select kind, headers, created_at from supervisor.job")
+    assert abs(datetime.fromisoformat(headers.pop("tick")) - created_at) < timedelta(minutes=1)
+    assert (kind, headers) == ("k", {"schedule": "k", "run_by": "ann"})
     assert db.value("select supervisor.resume_schedule('k')") is True
     assert db.value("select supervisor.resume_schedule('k')") is False
     assert look(db)["k"].next_at is None, "what was due meanwhile is not missed"

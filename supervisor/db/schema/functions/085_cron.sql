@@ -325,7 +325,8 @@ begin
 end
 $fn$;
 
--- run_schedule: add one job of an entry now, even if the entry is paused. Its ticks stay as they are.
+-- run_schedule: add one job of an entry now, even if the entry is paused. Its ticks stay as they are. The header
+-- tick of the job is the present time.
 --
 -- Returns  as enqueue.
 create or replace function {schema}.run_schedule(name text, by text default null) returns table (id bigint, created boolean)
@@ -339,7 +340,8 @@ begin
             using errcode = '22023';
     end if;
     return query select e.id, e.created from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(
-        v_row, jsonb_build_object('schedule', v_row.name) || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
+        v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
+               || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
 exception when invalid_parameter_value then
     if sqlerrm like '%cannot be filled from an encrypted payload%' then
         raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
