@@ -24,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
+from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
 
@@ -51,14 +52,18 @@ CONNECT_TIMEOUT_S: Final = 5.0
 
 @overload
 def result_of(
-    source: SyncSource, job: Enqueued | int, *, timeout: float | None = None, schema: str | None = None
+    source: SyncSource, job: Enqueued | int, *, timeout: float | timedelta | None = None, schema: str | None = None
 ) -> Any: ...
 @overload
 def result_of(
-    source: AsyncSource, job: Enqueued | int, *, timeout: float | None = None, schema: str | None = None
+    source: AsyncSource, job: Enqueued | int, *, timeout: float | timedelta | None = None, schema: str | None = None
 ) -> Coroutine[Any, Any, Any]: ...
 def result_of(
-    source: SyncSource | AsyncSource, job: Enqueued | int, *, timeout: float | None = None, schema: str | None = None
+    source: SyncSource | AsyncSource,
+    job: Enqueued | int,
+    *,
+    timeout: float | timedelta | None = None,
+    schema: str | None = None,
 ) -> Any:
     """Wait until *job* has ended, and return what its handler returned, as decoded from JSON.
 
@@ -157,12 +162,12 @@ class Results:
         self._thread: threading.Thread | None = None
         self._guest: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
-    async def of(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
+    async def of(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Wait for a job as `result_of` does."""
         job_id, seconds = id_of(job), seconds_of(timeout)
         return await self._awaited(lambda hub: hub.wait(job_id, seconds))
 
-    def wait(self, job: Enqueued | int, *, timeout: float | None = None) -> Any:
+    def wait(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Wait for a job as `result_of` does, and block the calling thread."""
         job_id, seconds = id_of(job), seconds_of(timeout)
         return self._blocking(lambda hub: hub.wait(job_id, seconds))
@@ -280,9 +285,11 @@ def id_of(job: object) -> int:
 
 
 def seconds_of(timeout: object) -> float | None:
-    """Return *timeout*. Raises CannotWait."""
+    """Return *timeout* in seconds. Raises CannotWait."""
     if timeout is None:
         return None
+    if isinstance(timeout, timedelta):
+        timeout = timeout.total_seconds()
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0 <= timeout < float("inf"):
         raise CannotWait("timeout must be 0 or more seconds, or None")
     return float(timeout)

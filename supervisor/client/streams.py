@@ -17,6 +17,7 @@ import math
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import asdict
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
 
 from supervisor import adapters
@@ -49,7 +50,7 @@ def stream_of(
     name: str = MAIN,
     *,
     after: int = 0,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Any: ...
 @overload
@@ -59,7 +60,7 @@ def stream_of(
     name: str = MAIN,
     *,
     after: int = 0,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Generator[StreamEvent, None, None]: ...
 @overload
@@ -69,7 +70,7 @@ def stream_of(
     name: str = MAIN,
     *,
     after: int = 0,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> AsyncGenerator[StreamEvent, None]: ...
 def stream_of(
@@ -78,7 +79,7 @@ def stream_of(
     name: str = MAIN,
     *,
     after: int = 0,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Any:
     """Yield the events of the stream *name* of *job* as they come, up to the end of the job.

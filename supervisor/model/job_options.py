@@ -43,13 +43,15 @@ class Enqueued(NamedTuple):
     created: bool
 
     @overload
-    def result(self, source: SyncSource, *, timeout: float | None = None, schema: str | None = None) -> Any: ...
+    def result(
+        self, source: SyncSource, *, timeout: float | timedelta | None = None, schema: str | None = None
+    ) -> Any: ...
     @overload
     def result(
-        self, source: AsyncSource, *, timeout: float | None = None, schema: str | None = None
+        self, source: AsyncSource, *, timeout: float | timedelta | None = None, schema: str | None = None
     ) -> Coroutine[Any, Any, Any]: ...
     def result(
-        self, source: SyncSource | AsyncSource, *, timeout: float | None = None, schema: str | None = None
+        self, source: SyncSource | AsyncSource, *, timeout: float | timedelta | None = None, schema: str | None = None
     ) -> Any:
         """Wait over *source* for the job, *timeout* seconds at most, and return its result: `supervisor.result_of`."""
         if _waiter is None:
