@@ -309,7 +309,7 @@ def _class(one: Class) -> Iterator[str]:
         yield "Bases: " + ", ".join(map(_linked, bases)) + "."
     yield from _attributes([member for member in members(one) if isinstance(member, Attribute)])
     if internal := _NOT_FOR_PROGRAMS.get(one.name):
-        yield "Not meant for programs: " + ", ".join(f"`{name}`" for name in internal.split()) + "."
+        yield "Its other members are internal: " + ", ".join(f"`{name}`" for name in internal.split()) + "."
     for method in members(one):
         if isinstance(method, Function):
             yield f"#### `{one.name}.{method.name}()`"

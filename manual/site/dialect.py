@@ -56,6 +56,6 @@ def _fence(fence: re.Match[str]) -> str:
     block = Block.of(fence)
     options = [f".{block.language or 'text'}", *([".fragment"] if block.is_fragment else [])]
     if title := block.file or next((_TERMINALS[word] for word in block.words if word in _TERMINALS), None):
-        options.append(f'title="{title}"')
+        options.append(f'title="{title}{" shows" if block.language == "text" and not block.file else ""}"')
     start = fence["indent"] + fence["marks"]
     return f"{start}{{ {' '.join(options)} }}\n{fence['code']}{start}"

@@ -82,7 +82,8 @@ class _RetryForm(CommandForm):
         canary: Annotated[
             str | None,
             typer.Option(
-                metavar="SHARE", help="Retry this share first, such as 1%, then larger ones while they succeed."
+                metavar="SHARE",
+                help="Retry this share first, such as 1%, then larger ones while they succeed. It needs no --yes.",
             ),
         ] = None,
     ) -> None:

@@ -144,7 +144,9 @@ class JobFilter(TypedDict, total=False):
     ]
     older_than: Annotated[
         timedelta | float | None,
-        Condition("Only jobs enqueued longer ago than this: 90 (seconds), 10m, 6h, 2d.", _age, "LENGTH", seconds),
+        Condition(
+            "Only jobs enqueued longer ago than this. Commands take 90 (seconds), 10m, 6h, 2d.", _age, "LENGTH", seconds
+        ),
     ]
     within: Annotated[
         timedelta | float | None,

@@ -26,7 +26,7 @@ and does not disturb the workers. Alert rules and a dashboard for Grafana are in
 * **Counters** start at 0 with the service, and keep their value when workers die or are replaced. A run that a worker
   had stored is counted even if the worker was killed at that moment. The count of steps may then miss one.
 
-`python -m supervisor.metrics` writes this page. Do not edit it.
+<!-- `make docs` writes this page. Do not edit it. -->
 
 ## Several services on one database
 

@@ -39,7 +39,8 @@ class Backoff:
     Each wait is multiplied by 0.5 to 1.5. ``Backoff(0)`` retries at once.
 
     Attributes:
-        base, cap: Half of the first wait, and the longest wait, in seconds.
+        base: Half of the first wait, in seconds.
+        cap: The wait doubles up to so many seconds. The random factor is applied afterwards.
     """
 
     base: float = 1.0

@@ -108,8 +108,7 @@ def handler(
     A parameter annotated `Job` receives the run's context. Put it first: then type checkers know that callers of
     `.enqueue` do not give it.
 
-    A declared key that names an argument in braces must have no braces that name none. All braces of a declared
-    `fair_key` must name arguments.
+    If one pair of braces in a declared key names an argument, all pairs must. In a `fair_key` they always must.
 
     Args:
         kind: A stable name, stored in each job.

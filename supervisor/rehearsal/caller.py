@@ -48,9 +48,7 @@ ENDS: Final = {
 """What a rehearsal can say about a job, in the order in which people read it."""
 GOOD: Final = ("done", "waits", "gone")
 """The words of ENDS that do not speak against a retry."""
-BLIND_SPOT: Final = (
-    "unknown to a rehearsal: a refusal that C code keeps to itself, and file modes or times that it sets"
-)
+BLIND_SPOT: Final = "a rehearsal cannot see blocked calls that a C library hides, nor file modes or times that it sets"
 """What a rehearsal cannot see, as a line for its report."""
 
 

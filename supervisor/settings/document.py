@@ -24,7 +24,7 @@ SUPERVISOR_DATABASE_URL=postgresql://app@db/shop SUPERVISOR_PROCESSES=4 supervis
 * If a setting is invalid, the service does not start, and prints one line for each problem.
 * `--env-file .env` reads variables [from a file](commands.md#read-variables-from-a-file).
 
-`python -m supervisor.settings` writes this page. Do not edit it."""
+<!-- `make docs` writes this page. Do not edit it. -->"""
 
 #: The sections of the page, by their first field.
 _PARTS: Final = {

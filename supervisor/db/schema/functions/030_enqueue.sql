@@ -8,7 +8,8 @@
 --          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
 --          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
 --          no keys. Each key may name arguments of the job in braces (filled_key).
---          as_given: take nothing from the handler, and fill no key. For producers that have done both.
+--          as_given: take nothing from the handler, and fill no key. Use it if your client has applied
+--          the defaults and filled the keys itself.
 --          unique_key: at most one queued or running job has it. on_conflict: what happens if another job has it: skip
 --          (keep that job), replace (a queued job gets the new kind, payload, place and limits, and forgets its steps;
 --          a running or ended job is kept), raise (an error).

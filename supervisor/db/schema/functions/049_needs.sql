@@ -378,7 +378,7 @@ language sql stable as $fn$
       from {schema}.need n
 $fn$;
 
--- needs: what jobs lack or have lacked lately. For people.
+-- needs: the providers that are unavailable, or recently were.
 --
 -- Columns  name. state: watched (some jobs have failed, all may run), closed, opening. since: when that began. until: no job
 --          probes before this time. closed_by: who closed it; null: the failures of jobs. waiting: how many jobs wait.

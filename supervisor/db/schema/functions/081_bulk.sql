@@ -61,7 +61,7 @@ end
 $fn$;
 
 -- retry_jobs: put back the dead or cancelled jobs that match a filter, some at a time. The parameters are as for
--- cancel_jobs.
+-- cancel_jobs, but no filter is needed: without one, every dead job is put back. statuses: dead, cancelled.
 --
 -- Returns  retried: how many were put back. taken: how many were left, because a queued or running job holds their
 --          unique key. edge: as for cancel_jobs.
