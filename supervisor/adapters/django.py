@@ -143,11 +143,12 @@ def connected_like(conn: Any) -> Any:
 
 def _connected_like(conn: Any) -> Any:
     wanted = conn.execute(_IDENTITY).fetchone()
-    for wrapper in connections.all():
+    # The likeliest first: another database may be down.
+    for wrapper in sorted(connections.all(), key=lambda one: one.settings_dict["NAME"] != wanted[0]):
         if wrapper.vendor == "postgresql":
-            with suppress(DatabaseError), wrapper.cursor() as cursor:
-                cursor.execute(_IDENTITY)
-                if cursor.fetchone() == wanted:
+            with suppress(DatabaseError), wrapper.wrap_database_errors:
+                wrapper.ensure_connection()  # Django's own cursor warns if the apps are not loaded yet
+                if wrapper.connection.execute(_IDENTITY).fetchone() == wanted:
                     return wrapper
             wrapper.close()
     return None

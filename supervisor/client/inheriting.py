@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from supervisor.errors import InvalidHook
 from supervisor.model.hooks import hooks
+from supervisor.model.inherited import inherited_names
 from supervisor.model.new_job import NewJob, SimilarJobs
 from supervisor.model.steps import INHERITED_HEADER
 
@@ -46,8 +47,7 @@ def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequ
 def _of_context(of_parent: str | None) -> dict[str, Any]:
     """The headers to hand on. One whose value is None is not added, but is handed on if the job has it itself."""
     parent = json.loads(of_parent) if of_parent and INHERITED_HEADER in of_parent else {}
-    names = parent.get(INHERITED_HEADER)
-    headers = {name: parent.get(name) for name in names if isinstance(name, str)} if isinstance(names, list) else {}
+    headers = {name: parent.get(name) for name in inherited_names(parent)}
     for hook in _HOOKS:
         given = hook.fn()
         if not isinstance(given, Mapping | None) or not all(isinstance(name, str) for name in given or ()):

@@ -7,6 +7,7 @@ from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
+from django.core.signals import request_finished, request_started
 from django.db.models.signals import post_migrate
 
 
@@ -25,12 +26,15 @@ class SupervisorConfig(AppConfig):
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:
-        """Register the system checks, and what is to follow each `migrate` and `flush`."""
+        """Register the system checks, and what is to follow each `migrate`, `flush` and request."""
         from supervisor.django.checks import check_queue, check_schema
+        from supervisor.django.database import note_request
         from supervisor.django.flushing import extend_flush
         from supervisor.django.schema import after_migrate
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)
         post_migrate.connect(after_migrate, sender=self)
+        request_started.connect(note_request)
+        request_finished.connect(note_request)
         extend_flush()

@@ -73,8 +73,9 @@ class Backend(BaseTaskBackend):
 
         If another job holds its unique key, the result is that of the other job.
 
-        In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS. Among equals,
-        the task goes where it would go without a transaction. If that is none of them, it is refused.
+        In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS, and one of
+        another database before that of the default one. Among equals, the task goes where it would go without a
+        transaction. If that is none of them, it is refused.
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:
@@ -105,11 +106,18 @@ class Backend(BaseTaskBackend):
 
         Raises:
             TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it belongs to no task.
+                Or the id is a bare number, and both the router's database and the default one have such a task.
         """
-        for job in jobs_of(result_id):
+        found = {}
+        for database, job_id in jobs_of(result_id):
             with suppress(TaskResultDoesNotExist):
-                return self._result(*job)
-        raise backport.error(TaskResultDoesNotExist, result_id)
+                found[f"{database}:{job_id}"] = self._result(database, job_id)
+        if len(found) > 1:
+            either = " or ".join(map(repr, found))
+            raise backport.error(TaskResultDoesNotExist, f"{result_id} names tasks of two databases: ask for {either}")
+        if not found:
+            raise backport.error(TaskResultDoesNotExist, result_id)
+        return found.popitem()[1]
 
     def check(self, **kwargs: Any) -> list[Any]:
         """The system checks of this backend."""

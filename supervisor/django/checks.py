@@ -5,11 +5,13 @@
     supervisor.E003   the tasks of the project cannot become handlers
     supervisor.E004   an option of a task backend does not exist or cannot be used
     supervisor.E005   django_tasks is not an installed app
+    supervisor.E006   the aliases of tenants share one queue, and differ by search_path
     supervisor.W002   a setting SUPERVISOR_... does not exist
     supervisor.W003   a cron entry is in UTC by default, and the project has another TIME_ZONE
     supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
+    supervisor.W007   the same as E006, if the router does not follow worker_database()
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -35,7 +37,8 @@ from supervisor.adapters.django import differs
 from supervisor.db.schema.migrate import Installed, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
-from supervisor.django.database import belongs, queue_alias, queue_connection, worker_database
+from supervisor.django.aliases import SHARING_REMEDY, sharing, sharing_by_settings
+from supervisor.django.database import belongs, has_tenant_databases, queue_alias, queue_connection, worker_database
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 from supervisor.model.handler import registry
 
@@ -48,7 +51,19 @@ _LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE REA
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
     found = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
-    return [*found, *_check_level(_level_of_settings()), *_check_driver()]
+    return [*found, *_check_level(_level_of_settings()), *_check_driver(), *_check_sharing()]
+
+
+def _check_sharing() -> list[CheckMessage]:
+    return _shared(next(filter(None, map(sharing_by_settings, filter(belongs, connections))), None))
+
+
+def _shared(problem: str | None) -> list[CheckMessage]:
+    if problem is None:
+        return []
+    if has_tenant_databases():
+        return [Error(f"{problem}.", hint=f"{SHARING_REMEDY}.", id="supervisor.E006")]
+    return [Warning(f"{problem}.", hint=f"{SHARING_REMEDY}.", id="supervisor.W007")]
 
 
 def _check_database() -> list[CheckMessage]:
@@ -204,6 +219,8 @@ def check_backend(backend: Backend) -> list[CheckMessage]:
 def check_schema(app_configs: Any = None, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
     """Check what only the database knows."""
     found = [message for alias in databases or () if belongs(alias) for message in _check_version(alias)]
+    for alias in filter(belongs, databases or ()):
+        found += _shared(sharing(alias))
     alias = queue_alias()
     if alias in (databases or ()) and belongs(alias) and _level_of_settings() is None:
         _check_tasks()  # they import job_atomic, and Django runs checks in any order

@@ -29,7 +29,7 @@ from django.utils.module_loading import import_string
 
 import supervisor
 from supervisor import errors
-from supervisor.django.database import belongs, is_one_of_several, queue_alias
+from supervisor.django.database import belongs, has_queue, is_one_of_several, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.steps import WAITS
 
@@ -52,7 +52,7 @@ def result_id(database: str, job_id: int) -> str:
 
 
 def jobs_of(result: object) -> list[tuple[str, int]]:
-    """The jobs that the id of a *result* may name, each after the alias of its database, the likeliest first.
+    """The jobs that the id of a *result* may name, each after the alias of its database.
 
     A bare number is of the default database, or release 0.2.0 has given it in that of the router.
     """
@@ -62,7 +62,7 @@ def jobs_of(result: object) -> list[tuple[str, int]]:
     if colon:
         return [(database, int(number))] if database in connections and belongs(database) else []
     usual = queue_alias()
-    or_default = usual != DEFAULT_DB_ALIAS and belongs(DEFAULT_DB_ALIAS)
+    or_default = usual != DEFAULT_DB_ALIAS and has_queue(DEFAULT_DB_ALIAS)
     return [(alias, int(number)) for alias in (usual, DEFAULT_DB_ALIAS)[: 1 + or_default]]
 
 

@@ -17,7 +17,6 @@ Elsewhere: the schema's own migrations (db/schema/migrate.py).
 from __future__ import annotations
 
 import sys
-import warnings
 from contextlib import suppress
 from typing import Any, Final
 
@@ -32,9 +31,9 @@ from supervisor.db.queries.operator import connect, refusals
 from supervisor.db.schema import citus, migrate, naming
 from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
-from supervisor.django.database import LABEL, belongs, is_one_of_several
+from supervisor.django.database import LABEL, belongs, database_name, is_one_of_several
 from supervisor.errors import DatabaseUnavailable, SchemaTooNew, SettingsInvalid
-from supervisor.runtime.id_ranges import check_database_name, check_ranges
+from supervisor.runtime.id_ranges import check_ranges
 
 FIRST: Final = "0001_initial"
 _PATIENCE_S: Final = 10.0
@@ -49,26 +48,21 @@ def install(alias: str) -> migrate.MigrationReport:
 
 def _name(alias: str, schema: str) -> str | None:
     """The name that gives the queue in *alias* its own job ids. None if it needs none, or can have none."""
-    if not is_one_of_several(alias):
+    if alias == DEFAULT_DB_ALIAS or not is_one_of_several(alias):
         return None
-    found = _identity(alias, schema)
+    name, found = database_name(alias), _identity(alias, schema)
     if found.name is not None:
-        return alias
+        return name
     # Many projects migrate their only database by a second alias, which bypasses a pooler.
     with suppress(DatabaseUnavailable):  # this one answers, so one that does not is another database
         if belongs(DEFAULT_DB_ALIAS) and _identity(DEFAULT_DB_ALIAS, schema).place == found.place:
             return None
-    try:
-        check_database_name(alias)
-    except ValueError as error:
-        warnings.warn(f"{alias!r} may get the job ids of other databases: {error}", RuntimeWarning, stacklevel=2)
-        return None
     for other in filter(belongs, connections):
         try:
-            check_ranges([other, alias])
+            check_ranges([database_name(other), name])
         except ValueError as error:
             raise SettingsInvalid([str(error)]) from None
-    return alias
+    return name
 
 
 def _identity(alias: str, schema: str) -> naming.DatabaseIdentity:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from supervisor.db.queries.database_health import TableHealth
-from supervisor.db.queries.doctor import Asker, ServerFacts, hears
+from supervisor.db.queries.doctor import Asker, Hearing, ServerFacts, hears
 from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.settings import Settings
 
@@ -99,11 +99,15 @@ class Context:
         """Whether the address leads through a connection pooler."""
         return await self._once("pooled", self.db.pooled)
 
-    async def hears(self) -> bool:
+    async def hears(self) -> Hearing:
         """Whether a test notification arrives at `address`, which must be set. Raises DatabaseUnavailable."""
         address, patience_s = self.address, self.settings.connect_timeout_s
         assert address is not None
-        return await self._once("hears", lambda: hears(address, self.schema, connect_timeout_s=patience_s))
+        main = self.settings.database_url if self.settings.listen_database_url else None
+        queue_at = main.get_secret_value() if main else address
+        return await self._once(
+            "hears", lambda: hears(address, self.schema, queue_at=queue_at, connect_timeout_s=patience_s)
+        )
 
     async def health(self) -> TableHealth:
         """Sizes, dead rows, old transactions and replication slots."""

@@ -81,7 +81,7 @@ class Performance:
         handler = self._prepare()
         if handler is None:
             return
-        with self._as_parent(handler):
+        with self._as_parent():
             if handler.is_async:
                 own_loop.run(self._await(handler))
             elif self._needs_hooks(handler):
@@ -94,7 +94,7 @@ class Performance:
         handler = self._prepare()
         if handler is None:
             return
-        with self._as_parent(handler):
+        with self._as_parent():
             if handler.is_async:
                 await self._await(handler)
             elif self._needs_hooks(handler):
@@ -103,9 +103,9 @@ class Performance:
                 await asyncio.to_thread(self._call, handler)
 
     @contextmanager
-    def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
-        """Let the jobs that are added in the block inherit from this one. A batch handler hands on nothing."""
-        outer = parent_headers.set(self.run.job.headers if handler.batch is None else None)
+    def _as_parent(self) -> Iterator[None]:
+        """Let the jobs that are added in the block inherit from this one."""
+        outer = parent_headers.set(self.run.job.headers)
         try:
             yield
         finally:

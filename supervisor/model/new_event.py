@@ -21,7 +21,9 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from supervisor.errors import InvalidEvent, InvalidJob
+from supervisor.model.inherited import inherited_names
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
+from supervisor.model.steps import INHERITED_HEADER
 
 MAX_TOPIC_BYTES: Final = 255
 """The most that every broker accepts. Each broker has further rules of its own."""
@@ -61,7 +63,7 @@ class NewEvent:
         key: Events with the same key are sent in the order of their transactions. None means any order.
         headers: A mapping of names to texts, numbers or booleans, which is sent with the event. `ce-NAME` sets the
             attribute NAME of the event. NAME should have only letters and digits, since some receivers refuse an event
-            with any other.
+            with any other. `supervisor-inherited` may be a list: the headers that a consumer's job hands on.
         event_id: A UUID, if the caller has one. Otherwise the database makes it.
 
     Raises:
@@ -88,10 +90,13 @@ class NewEvent:
             if self.key is not None:
                 check_key("key", self.key)
             derive(self, "payload_json", _payload_json(self.payload))
-            derive(self, "headers_json", encode_headers(self.headers))
+            headers = self.headers
+            if isinstance(headers, Mapping) and INHERITED_HEADER in headers:
+                headers = {**headers, INHERITED_HEADER: json.dumps(inherited_names(headers))}
+            derive(self, "headers_json", encode_headers(headers))
         except InvalidJob as refused:
             raise InvalidEvent(refused.field, refused.reason) from None
-        for name, value in (self.headers or {}).items():
+        for name, value in (headers or {}).items():
             _check_header(name, value)
         derive(self, "event_id_text", _uuid_text(self.event_id))
 

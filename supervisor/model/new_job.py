@@ -23,6 +23,7 @@ from operator import attrgetter
 from typing import Any, Final, overload
 
 from supervisor.errors import InvalidJob
+from supervisor.model.inherited import inherited_names
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.keys import Arguments, filled, with_braces
 from supervisor.model.options import (
@@ -89,6 +90,8 @@ class NewJob(JobFields):
         derive = object.__setattr__  # the dataclass is frozen, and only this method may set fields
         derive(self, "payload_json", _payload_json(self.payload))
         derive(self, "headers_json", encode_headers(self.headers))
+        if self.headers:
+            inherited_names(self.headers)
         derive(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
         derive(self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, zero=True))
         derive(
@@ -135,7 +138,7 @@ class NewJob(JobFields):
         """
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         merged = {name: value for name, value in headers.items() if value is not None} | own
-        listed = own[INHERITED_HEADER] if isinstance(own.get(INHERITED_HEADER), list) else []
+        listed = inherited_names(own)
         if not (names := [name for name in merged if name in headers or name in listed]):
             return self
         made = self._copy()

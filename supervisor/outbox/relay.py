@@ -111,7 +111,7 @@ class Relay:
             on_disconnected=self._broker_away,
         )
         listen_url = settings.listen_database_url.get_secret_value() if settings.listen_database_url else database_url
-        self._listener = Listener(
+        self._listener: Listener = Listener(
             listen_url,
             settings.schema_,
             name="pg-supervisor relay listen",
@@ -119,7 +119,12 @@ class Relay:
             on_notice=self._notified,
             on_listening=self._listening_again,
             on_lost=self._listen_lost,
-            on_deaf=lambda: self._listen_lost("a transaction-mode pooler is in between"),
+            on_deaf=lambda: self._listen_lost(
+                f"the address for LISTEN {self._listener.elsewhere}"
+                if self._listener.elsewhere
+                else "a transaction-mode pooler is in between"
+            ),
+            queue_at=database_url,
             suffix=relay_sql.CHANNEL_SUFFIX,
         )
         self._notify_throttle = NotifyThrottle(

@@ -8,6 +8,7 @@ Elsewhere: the command (cli/check.py).
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import tempfile
 import time
@@ -56,7 +57,7 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     findings, causes = Findings(), []
     with ExitStack() as stack:
         shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
-        for process, answers in [_start(stack, {**asked, "share": share}) for share in shares]:
+        for process, answers in [_start(stack, {**asked, "share": share}, settings.database_name) for share in shares]:
             if (cause := _collect(process, answers, until, findings)) is not None:
                 causes.append(cause)
     if causes:
@@ -64,11 +65,12 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     return findings
 
 
-def _start(stack: ExitStack, asked: dict[str, Any]) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+def _start(stack: ExitStack, asked: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
     scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="check-", ignore_cleanup_errors=True))
     answers = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
     command = [interpreter(), "-m", "pg_supervisor.preflight.process"]
-    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=answers))
+    environment = None if name is None else {**os.environ, "SUPERVISOR_DATABASE_NAME": name}  # as a worker has it
+    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=answers, env=environment))
     stack.callback(process.kill)
     assert process.stdin is not None
     process.stdin.write(json.dumps({**asked, "scratch": scratch}).encode())

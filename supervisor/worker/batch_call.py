@@ -3,7 +3,8 @@
     each job: its item, the middleware up to its `yield` --> one call --> each job: the middleware, its outcome
 
 Always true: a job whose payload does not fit, or whose middleware raises first, is not in the call, and harms no other.
-Each job has its own span, its own entry on the scoreboard and its own outcome.
+Each job has its own span, its own entry on the scoreboard and its own outcome. All jobs of a call have the same
+inherited headers, so it runs for one tenant.
 
 Elsewhere: which jobs are called together (executor.py); what a handler gets and returns (model/batch.py).
 """
@@ -16,6 +17,7 @@ import inspect
 from collections.abc import Sequence
 from typing import Any, cast
 
+from supervisor.client.inheriting import parent_headers
 from supervisor.model.batch import Batch, BatchSignature, outcomes
 from supervisor.model.handler import Handler
 from supervisor.runtime.log import bind
@@ -77,6 +79,7 @@ async def call_together(
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
+    parent_headers.set(runs[0].job.headers)
     parts = []
     for run in runs:
         # The span of the first job is the current one in the handler.

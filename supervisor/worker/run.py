@@ -30,6 +30,7 @@ from supervisor.db.schema.constants import WANTED_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
+from supervisor.model.inherited import inheritance
 from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
@@ -54,6 +55,7 @@ class Run:
     """A claimed job, from the answer to the claim until its result is stored."""
 
     __slots__ = (
+        "_inheritance",
         "calls",
         "conn",
         "context",
@@ -103,6 +105,7 @@ class Run:
         self.timer: asyncio.TimerHandle | None = None
         self.together: list[Run] | None = None
         """All runs of the same call, this one included; None if the handler is called for one job at a time."""
+        self._inheritance: str | None = None
         self.conn: Any = None
         """The connection of its handler's transaction, while that is open."""
         self.ends_on: Any = None
@@ -146,6 +149,12 @@ class Run:
         """Whether its handler returned a result only after its own transaction had ended the job without one."""
         self.owes = False
         """Whether its own transaction ends a gathered job whose result is to be stored afterwards."""
+
+    def inheritance(self) -> str:
+        """A text that is equal for runs whose jobs hand on the same headers."""
+        if self._inheritance is None:
+            self._inheritance = inheritance(self.job.headers)
+        return self._inheritance
 
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""

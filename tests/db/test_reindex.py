@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 from structlog.testing import capture_logs
 
 from supervisor.db.connections.link import Link
@@ -277,6 +278,15 @@ async def test_behind_a_proxy_that_keeps_sessions_it_rebuilds_and_gives_way(db: 
             await looking
     holder.rollback()
     assert [line["event"] for line in log] == ["rebuild.begun", "rebuild.gave_way"]
+
+
+async def test_nothing_is_rebuilt_over_the_address_of_another_database(db: Database) -> None:
+    bloat(db)
+    async with rebuilding(db, db.conninfo, listen_database_url=make_conninfo(db.conninfo, dbname="postgres")) as one:
+        with capture_logs() as log:
+            await one.look()
+    assert [line["event"] for line in log] == ["rebuild.refused"]
+    assert "leads to the database postgres" in log[0]["reason"]
 
 
 async def test_behind_a_pooler_it_needs_a_direct_address(db: Database, server: Server) -> None:

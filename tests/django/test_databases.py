@@ -1,17 +1,23 @@
 """A project with several databases: a task commits with the surrounding transaction, and its result names it."""
 
+import json
 import os
 import sys
+import warnings
 from contextlib import ExitStack
+from contextvars import ContextVar
 
 import pytest
+from django.apps import apps
 from django.core.management import CommandError, call_command
+from django.core.signals import request_finished, request_started
 from django.db import connections, transaction
 from django.test import override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor import Ended, handler
-from supervisor.django import database, task, worker_database
+from supervisor.adapters.django import connected_like
+from supervisor.django import checks, database, task, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.running import declare
 from supervisor.django.schema import install
@@ -161,3 +167,113 @@ def test_a_task_takes_a_follow_up(site, monkeypatch):
     def undo(ended: Ended): ...
 
     assert declare(task(when_dead=undo)(add.func)).when_dead is undo
+
+
+tenant = ContextVar("tenant", default=None)
+
+
+class OfTenant:
+    def db_for_write(self, model, **_):
+        return tenant.get() or worker_database()
+
+
+@pytest.fixture
+def commands(monkeypatch):
+    monkeypatch.setattr(os, "environ", {name: value for name, value in os.environ.items() if "SUPERVISOR" not in name})
+
+
+@pytest.mark.parametrize("atomic_requests", [False, True])
+def test_the_transaction_of_a_tenant_comes_before_that_of_the_default_database(queues, monkeypatch, atomic_requests):
+    for alias in queues:
+        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", atomic_requests)
+    enqueue_in("default", "two", rollback=True)
+    assert with_jobs(queues) == []
+    assert enqueue_in("two", "default").id.startswith("two:")
+    assert enqueue_in(*queues).id.isdecimal()  # no service has run the others
+    serve(queues["two"])
+    with pytest.raises(InvalidTask, match="is open in 'two' and 'three'"):
+        enqueue_in(*queues)
+
+
+def test_the_transactions_of_a_request_choose_no_database(queues, monkeypatch):
+    for alias, db in queues.items():
+        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", True)
+        serve(db)
+    request_started.send(None)
+    try:
+        assert enqueue_in(*queues).id.isdecimal()
+        assert enqueue_in(*queues, "two").id.startswith("two:")
+    finally:
+        request_finished.send(None)
+
+
+def test_no_id_gives_the_result_of_another_tenant(queues):
+    with routed(OfTenant):
+        enqueue_in("three")
+        of_default = add.enqueue(40)
+        outer = tenant.set("three")
+        try:
+            assert add.get_result(of_default.id).args == [40]
+            with pytest.raises(TaskResultDoesNotExist, match="ask for 'three:1' or 'default:1'"):
+                add.get_result("1")
+            queues["default"].execute("drop schema supervisor cascade")
+            database._served.clear()
+            assert add.get_result("1").args == [1, 2]
+        finally:
+            tenant.reset(outer)
+
+
+@pytest.mark.parametrize("by_settings", [True, False])
+def test_aliases_that_differ_by_search_path_get_no_worker_of_their_own(queues, site, commands, by_settings):
+    two = connections["two"].settings_dict
+    two["NAME"] = site.settings_dict["NAME"]
+    assert checks.check_schema(databases=["two"]) == []
+    queues["default"].execute("create schema acme")
+    two["OPTIONS"] = {"options": "-c search_path=acme"}
+    if by_settings:
+        assert "supervisor.W007" in [one.id for one in checks.check_queue()]
+    else:
+        two["HOST"] = "localhost"  # only the server knows that it is the same one
+    with routed(OfTenant):
+        assert [one.id for one in checks.check_schema(databases=["two"])] == ["supervisor.E006"]
+    with pytest.raises(CommandError, match="'two' and 'default' differ by search_path"):
+        call_command("supervisor", "status", "--database=two")
+
+
+@pytest.mark.parametrize("alias", ["acme.com", "Müller: GmbH", "x" * 70])
+def test_any_alias_can_have_a_queue(queues, commands, alias):
+    connections.settings[alias] = dict(connections.settings["two"])
+    try:
+        name = install(alias).named
+        call_command("supervisor", "enqueue", "mail", "--database", alias)
+        assert queues["two"].value("select id from supervisor.job") in ids_of(name)
+        assert add.get_result(enqueue_in(alias).id).args == [1, 2]
+        os.environ["SUPERVISOR_DATABASE_NAME"] = name
+        assert worker_database() == alias
+    finally:
+        connections[alias].close()
+        del connections[alias], connections.settings[alias]
+
+
+def test_status_and_check_cover_each_queue(queues, commands, capfd):
+    call_command("supervisor", "status")
+    assert "== database" not in capfd.readouterr().out  # the other queues are not in use
+    serve(queues["two"])
+    call_command("supervisor", "status")
+    assert "== database two" in capfd.readouterr().out
+    call_command("supervisor", "status", "--json")
+    assert "leaves out the queues of two" in capfd.readouterr().err
+    queues["three"].rows("select supervisor.enqueue('gone')")
+    os.environ["SUPERVISOR_HANDLERS"] = "json"
+    with routed(OfTenant), pytest.raises(CommandError, match="code 4"):
+        call_command("supervisor", "check", "--json")
+    found = json.loads(capfd.readouterr().out)["databases"]
+    assert {alias: one["jobs"] for alias, one in found.items()} == {"default": 0, "two": 0, "three": 1}
+    assert "SUPERVISOR_DATABASES" not in os.environ
+
+
+def test_a_check_finds_its_connection_without_a_warning_before_the_apps_are_loaded(site, db, monkeypatch):
+    monkeypatch.setattr(apps, "ready", False)
+    monkeypatch.setattr(apps, "stored_app_configs", [])
+    with warnings.catch_warnings(action="error"):
+        assert connected_like(db.connect()).alias == "default"

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from supervisor.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient, matching
@@ -97,6 +98,11 @@ def test_behind_a_pooler(patient: Patient) -> None:
     with PgBouncer(db.server) as pooler:
         report = Patient(db, pooler.conninfo(db.name)).ask()
         assert [finding for finding in report.at_least(WARNING) if finding.check == "role"] == []
+
+
+def test_notifications_over_the_address_of_another_database(patient: Patient) -> None:
+    report = patient.ask(listen=True, listen_database_url=make_conninfo(patient.address, dbname="postgres"))
+    assert matching(report, "listening", PROBLEM, "leads to the database postgres, and the queue is in")
 
 
 def test_notifications_over_an_address_that_leads_nowhere(patient: Patient) -> None:

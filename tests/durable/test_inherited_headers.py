@@ -1,6 +1,7 @@
 """Headers of `on_enqueue` hooks reach each job that is added, and its children at any depth."""
 
 import asyncio
+import json
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -8,8 +9,9 @@ from dataclasses import dataclass
 import pytest
 
 from supervisor import Batch, Ended, Job, NewJob, enqueue, enqueue_batch, enqueue_many, handler, on_enqueue
-from supervisor.errors import InvalidHook, InvalidJob
+from supervisor.errors import InvalidEvent, InvalidHook, InvalidJob
 from supervisor.model.hooks import hooks
+from supervisor.model.new_event import NewEvent
 from tests.db.shared import shares_db
 from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
 
@@ -92,7 +94,7 @@ def test_children_inherit_at_any_depth_and_nothing_else_does(stage, worker_has_t
     enqueue(stage.conn, "afterwards")
     assert sorted(headers(stage.conn), key=str) == [
         ("afterwards", None), *[("leaf", "acme")] * 3, ("leaf", "other"), ("many", "acme"), ("middle", "acme"),
-        ("of a batch", None), ("top", "acme"), ("undo", "acme"),
+        ("of a batch", "acme"), ("top", "acme"), ("undo", "acme"),
     ]  # fmt: skip
     assert [kind for kind, value in headers(stage.conn, "private") if value] == ["top"]
 
@@ -133,3 +135,25 @@ def test_an_async_hook_is_refused():
 
     with pytest.raises(InvalidHook, match="plain function"):
         on_enqueue(late)
+
+
+@pytest.mark.parametrize("names", [["tenant", "request"], "request, tenant", '["tenant"]', "tenant"])
+def test_the_names_to_inherit_may_be_a_list_or_a_text_also_in_sql_and_events(stage, names):
+    @handler("top")
+    def top() -> None:
+        enqueue(stage.conn, "child", in_=600)
+
+    hooks().enqueues.clear()
+    given = {"tenant": "globex", "supervisor-inherited": names}
+    enqueue(stage.conn, "top", headers=given)
+    for stored in (json.dumps(given), NewEvent("orders", headers=given).headers_json):
+        stage.conn.execute("select supervisor.enqueue('top', headers => %s::jsonb)", [stored])
+    stage.go()
+    assert [value for kind, value in headers(stage.conn) if kind == "child"] == ["globex"] * 3
+
+
+@pytest.mark.parametrize("names", [1, {"tenant": True}, [1], "[tenant]"])
+def test_names_that_cannot_be_read_are_refused(names):
+    for make, error in ((NewJob, InvalidJob), (NewEvent, InvalidEvent)):
+        with pytest.raises(error, match="must be a list of names"):
+            make("k", headers={"supervisor-inherited": names})

@@ -13,9 +13,11 @@ from typing import Any, cast
 import pytest
 
 from supervisor import Batch, Job, Snooze, handler
+from supervisor.client.inheriting import with_inherited
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
+from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.worker.executor import Executor
@@ -490,6 +492,24 @@ async def test_waiting_jobs_of_a_batch_handler_share_a_slot_and_end_on_their_own
     assert dict(sink.events()) == ends
     assert (slots.running, slots.slots_used) == ({}, 0)
     assert {entry.event for entry in board.read().entries} == {"done", "failed", "dead"}
+
+
+@handler("x.of_tenant", batch=10)
+def of_tenant(items: Batch[Item]) -> None:
+    [child] = with_inherited([NewJob("child")])
+    calls.append([json.loads(child.headers_json).get("tenant"), *(item.what for item in items)])
+
+
+async def test_only_jobs_with_equal_inherited_headers_share_a_call_and_it_hands_them_on(board: Scoreboard) -> None:
+    def of(job_id: int, tenant: str | None) -> ClaimedJob:
+        headers = {"private": job_id} | ({"tenant": tenant, "supervisor-inherited": ["tenant"]} if tenant else {})
+        return item(job_id, str(job_id), "x.of_tenant", headers=json.dumps(headers))
+
+    calls.clear()
+    sink = Returned()
+    executor(board, sink, slots=1).take([of(n, name) for n, name in enumerate(["acme", "globex", None] * 2, 1)])
+    await wait_until_async(lambda: len(sink.runs) == 6)
+    assert calls == [["acme", "1", "4"], ["globex", "2", "5"], [None, "3", "6"]]
 
 
 async def test_what_a_batch_handler_raises_or_returns_wrongly_counts_for_all(board: Scoreboard) -> None:

@@ -5,8 +5,9 @@
 After each LISTEN, before it waits for notifications, the listener calls its owner, which then polls the database. This
 finds jobs that were enqueued while there was no listening connection.
 
-A self-test sends one notification over another connection to the same address and waits for it. A pooler in transaction
-mode accepts LISTEN, but then delivers only notifications that the listening connection sends itself.
+A self-test sends one notification over the address of the queue, as producers do, and waits for it. A pooler in
+transaction mode accepts LISTEN, but then delivers only notifications that the listening connection sends itself. An
+address of another database delivers none.
 
 Always true: `run` ends only when it is cancelled. A broken connection is never used again. A regular probe finds a
 half-open connection, even if keepalives do not, and a server that no longer accepts writes.
@@ -26,12 +27,17 @@ from psycopg import AsyncConnection, sql
 from psycopg.rows import tuple_row
 
 from supervisor.db.connections.link import answered, check_writable, connect, first_line, service_conninfo
+from supervisor.db.schema.naming import identity_async
 from supervisor.db.statements import channel
 from supervisor.errors import DatabaseUnavailable
 
 SELF_TEST_S: Final = 3.0
 PROBE_EVERY_S: Final = 10.0
 PROBE_TIMEOUT_S: Final = 3.0
+CORRECT_THE_ADDRESS: Final = (
+    "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct address of the "
+    "queue's database"
+)
 _TRIES: Final = 50
 _PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
 
@@ -54,6 +60,12 @@ async def unlisten(conn: AsyncConnection, name: str, session: int) -> None:
         await asyncio.sleep(0.02)
 
 
+async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
+    """Where *conn* leads, in words, if that is not the database of the connection *of_queue*."""
+    found, wanted = [await answered(one, identity_async(one, schema), PROBE_TIMEOUT_S) for one in (conn, of_queue)]
+    return found.instead_of(wanted)
+
+
 async def _sent(conn: AsyncConnection, words: sql.Composed) -> int:
     """Send two statements at once, so that a pooler sends both to one session. Return the answer of the second."""
     async with conn.cursor(row_factory=tuple_row) as cursor:
@@ -70,8 +82,12 @@ class Listener:
         on_notice: Called with the text of each notification.
         on_listening: Awaited each time LISTEN has become active, before the first wait. It should look for work.
         on_lost: Called with the reason each time the connection is lost or cannot be opened.
-        on_deaf: Called when the self-test's notification did not arrive. Then a pooler is in between.
+        on_deaf: Called when the self-test's notification did not arrive. The cause is `elsewhere`, or a pooler.
         suffix: Added to the name of the schema's channel.
+        queue_at: The address of the queue, if *conninfo* is one only for LISTEN.
+
+    Attributes:
+        elsewhere: Where *conninfo* leads, in words, if the last self-test has found another database there.
     """
 
     def __init__(
@@ -86,8 +102,13 @@ class Listener:
         on_lost: Callable[[str], None],
         on_deaf: Callable[[], None],
         suffix: str = "",
+        queue_at: str | None = None,
     ) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
+        self._queue_at = service_conninfo(queue_at or conninfo, "pg-supervisor self-test", connect_timeout_s)
+        self._has_own_address = queue_at not in (None, conninfo)
+        self._schema = schema
+        self.elsewhere: str | None = None
         self._connect_timeout_s = connect_timeout_s
         self._channel = channel(schema) + suffix
         self._on_notice = on_notice
@@ -101,7 +122,7 @@ class Listener:
         failures = 0
         while True:
             try:
-                conn = await self._connect()
+                conn = await self._connect(self._conninfo)
                 try:
                     await self._listen(conn)
                     failures = 0
@@ -119,17 +140,17 @@ class Listener:
             failures += 1
             await asyncio.sleep(pause)
 
-    async def _connect(self) -> AsyncConnection:
-        return await connect(
-            self._conninfo, statement_timeout_s=PROBE_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s
-        )
+    async def _connect(self, conninfo: str) -> AsyncConnection:
+        return await connect(conninfo, statement_timeout_s=PROBE_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s)
 
     async def _listen(self, conn: AsyncConnection) -> None:
         nonce = f"self-test {secrets.token_hex(8)}"
         session = await answered(conn, listen(conn, self._channel), PROBE_TIMEOUT_S)
-        async with await self._connect() as other:
+        async with await self._connect(self._queue_at) as other:
+            if self._has_own_address:
+                self.elsewhere = await leads_elsewhere(conn, other, self._schema)
             await answered(other, other.execute("select pg_notify(%s, %s)", (self._channel, nonce)), PROBE_TIMEOUT_S)
-        if not await self._hear(conn, nonce):
+        if self.elsewhere or not await self._hear(conn, nonce):
             self._on_deaf()
             await answered(conn, unlisten(conn, self._channel, session), PROBE_TIMEOUT_S)
             # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.

@@ -23,7 +23,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import fetch
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
-from supervisor.db.connections.listener import listen, unlisten
+from supervisor.db.connections.listener import leads_elsewhere, listen, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
@@ -370,17 +370,26 @@ async def asking(
         yield conn
 
 
-async def hears(conninfo: str, schema: str, *, connect_timeout_s: float) -> bool:
-    """Whether notifications arrive over this address. One connection listens, and another one notifies.
+class Hearing(NamedTuple):
+    """Whether a test notification has arrived, and where the address leads if that is another database."""
+
+    heard: bool
+    elsewhere: str | None = None
+
+
+async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s: float) -> Hearing:
+    """Listen at *conninfo* for a notification that is sent at *queue_at*, the address of the queue.
 
     Raises:
         DatabaseUnavailable: One of the connections cannot be opened, or does not answer.
     """
     nonce = f"self-test {secrets.token_hex(8)}"
-    made = service_conninfo(conninfo, "pg-supervisor doctor", connect_timeout_s)
+    made, sender = (service_conninfo(one, "pg-supervisor doctor", connect_timeout_s) for one in (conninfo, queue_at))
     opening = {"statement_timeout_s": HEAR_S, "connect_timeout_s": connect_timeout_s}
     try:
-        async with await connect(made, **opening) as conn, await connect(made, **opening) as other:
+        async with await connect(made, **opening) as conn, await connect(sender, **opening) as other:
+            if made != sender and (elsewhere := await leads_elsewhere(conn, other, schema)):
+                return Hearing(False, elsewhere)
             session = await answered(conn, listen(conn, channel(schema)), HEAR_S)
             await answered(other, other.execute("select pg_notify(%s, %s)", (channel(schema), nonce)), HEAR_S)
             heard, until = False, time.monotonic() + HEAR_S
@@ -389,7 +398,7 @@ async def hears(conninfo: str, schema: str, *, connect_timeout_s: float) -> bool
                     heard = notice.payload == nonce
             if not heard:
                 await answered(conn, unlisten(conn, channel(schema), session), HEAR_S)
-            return heard
+            return Hearing(heard)
     except (psycopg.Error, TimeoutError) as error:
         raise DatabaseUnavailable(first_line(error) or "no answer in time", unsure=False) from error
 

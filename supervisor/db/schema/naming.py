@@ -79,6 +79,14 @@ class DatabaseIdentity(NamedTuple):
         if name is not None and self.name not in (None, name):
             raise SettingsInvalid([_OTHER.format(wanted=name, stored=self.name, schema=schema)])
 
+    def instead_of(self, wanted: DatabaseIdentity) -> str | None:
+        """Where an address of this database leads, in words, if that is not the *wanted* one."""
+        if self.place == wanted.place:
+            return None
+        if self.place[0] == wanted.place[0]:
+            return f"leads to the database {self.place[0]} of another server"
+        return f"leads to the database {self.place[0]}, and the queue is in {wanted.place[0]}"
+
 
 def naming(schema: str, name: str) -> str:
     """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from supervisor.db.connections.listener import CORRECT_THE_ADDRESS
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import DatabaseUnavailable
@@ -42,20 +43,20 @@ async def _keeps_sessions(context: Context) -> bool:
     if context.address is None or context.settings.listen_database_url is not None or not context.settings.wake:
         return False
     try:
-        return await context.hears()
+        return (await context.hears()).heard
     except DatabaseUnavailable:  # `listening` reports it
         return False
 
 
 async def listening(context: Context) -> Iterable[Verdict]:
-    """Sends a notification, and checks that it arrives at the address that LISTEN uses."""
+    """Sends a notification at the address of the queue, and checks that it arrives at the address that LISTEN uses."""
     if not context.settings.wake:
         return [ok("notifications are not used: SUPERVISOR_WAKE is off")]
     if context.address is None:
         return [ok("not tested here")]
     named = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else "SUPERVISOR_DATABASE_URL"
     try:
-        heard = await context.hears()
+        heard, elsewhere = await context.hears()
     except DatabaseUnavailable as error:
         return [
             problem(
@@ -63,6 +64,9 @@ async def listening(context: Context) -> Iterable[Verdict]:
                 f"correct {named}: it must lead to a server that takes writes",
             )
         ]
+    if elsewhere:
+        late = f"The service finds jobs by polling, up to {context.settings.poll_without_listen_s:g} s late"
+        return [problem(f"the address for LISTEN {elsewhere}. {late}", CORRECT_THE_ADDRESS)]
     if heard:
         return [ok(f"a test notification arrived on {named}")]
     return [

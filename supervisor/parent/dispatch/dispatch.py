@@ -105,7 +105,7 @@ class Dispatch:
         )
         self.notifications.on_stack.add(self._stacks.heard)
         self._listening = ListenStatus(
-            settings.listen_database_url.get_secret_value() if settings.listen_database_url else common.database_url,
+            common.database_url,
             settings,
             health=common.health,
             on_notice=self.notifications.heard,

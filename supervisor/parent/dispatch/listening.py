@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.db.connections.listener import Listener
+from supervisor.db.connections.listener import CORRECT_THE_ADDRESS, Listener
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -23,6 +23,7 @@ class ListenStatus:
     """The state of LISTEN, and its loop.
 
     Args:
+        url: The address of the queue. If the settings have one for LISTEN, that is used to listen.
         on_notice: Called with the text of each notification.
         on_listening: Called each time LISTEN is active again. Notifications may have been missed until then.
         on_lost: Called when LISTEN is lost.
@@ -47,7 +48,7 @@ class ListenStatus:
         self._on_lost = on_lost
         self._repeats = LogThrottle()
         self._listener = Listener(
-            url,
+            settings.listen_database_url.get_secret_value() if settings.listen_database_url else url,
             settings.schema_,
             name="pg-supervisor listen",
             connect_timeout_s=settings.connect_timeout_s,
@@ -55,6 +56,7 @@ class ListenStatus:
             on_listening=self._hears,
             on_lost=self._lost,
             on_deaf=self._deaf,
+            queue_at=url,
         )
 
     async def run(self) -> None:
@@ -85,10 +87,11 @@ class ListenStatus:
         least, most = _DEAF_AGAIN_S
         self._deaf_again_s = min(most, max(least, 2 * self._deaf_again_s))
         self._deaf_silent_until = self._now() + self._deaf_again_s
+        cause = self._listener.elsewhere or "leads through a transaction-mode pooler"
         log.warning(
             "listener.deaf",
-            reason="a test notification did not arrive: the connection leads through a transaction-mode pooler",
+            reason=f"a test notification did not arrive: the connection {cause}",
             did=f"polling every {self._settings.poll_without_listen_s:g} s",
             said_again_in_s=self._deaf_again_s,
-            remedy="set SUPERVISOR_LISTEN_DATABASE_URL to the server's direct address",
+            remedy=CORRECT_THE_ADDRESS,
         )

@@ -29,11 +29,13 @@ import time
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
+from supervisor.db.connections.listener import CORRECT_THE_ADDRESS
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import reindex as reindex_sql
 from supervisor.db.queries.database_health import IndexFigures
 from supervisor.db.queries.reindex import Past
+from supervisor.db.schema.naming import identity_async
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.idle import IdleBackoff
@@ -131,7 +133,12 @@ class Reindexer:
                 lock_s=limits.lock_s,
                 work_s=limits.work_s,
             ) as conn:
-                if conn is not None:
+                if conn is None:
+                    return
+                wanted = await self._link.call(lambda shared: identity_async(shared, self._schema))
+                if elsewhere := (await identity_async(conn, self._schema)).instead_of(wanted):
+                    self._refuse(f"the address for LISTEN and rebuilds {elsewhere}", CORRECT_THE_ADDRESS, None)
+                else:
                     await self._lead(ReindexRound(conn, self._link, self._schema, limits))
         except reindex_sql.Pooled:
             self._refuse(

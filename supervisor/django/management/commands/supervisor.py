@@ -6,29 +6,44 @@
 If SUPERVISOR_DATABASE_URL is not set, the database is the project's own, or the one of `--database ALIAS`. If
 SUPERVISOR_HANDLERS is not set, the handlers are in the `tasks` modules of the installed apps.
 
+In a project with several queues, `status`, `check` and `doctor` work on all of them, unless `--database` chooses one.
+
 Elsewhere: the commands (cli/); finding handlers (django/discovery.py).
 """
 
 import argparse
+import json
 import os
 import subprocess
 import sys
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from supervisor.adapters.django import address
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
-from supervisor.cli.error_report import report
+from supervisor.cli.error_report import report, say
+from supervisor.django.aliases import SHARING_REMEDY, queues, sharing
 from supervisor.django.checks import check_address
-from supervisor.django.database import NAME_VARIABLE, belongs, queue_alias, worker_database
+from supervisor.django.database import (
+    NAME_VARIABLE,
+    belongs,
+    database_name,
+    has_tenant_databases,
+    queue_alias,
+    worker_database,
+)
 from supervisor.django.settings import exported, names_database
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
 
 _OF_DJANGO = ("--settings", "--pythonpath")
+_ON_ALL = ("status", "check", "doctor")
+_ON_ONE = ("migrate", "dashboard")
+_LISTEN = "SUPERVISOR_LISTEN_DATABASE_URL"
+_CHANGED = (NAME_VARIABLE, "SUPERVISOR_DATABASE_URL", "SUPERVISOR_DATABASES", _LISTEN, "SUPERVISOR_LISTEN_DATABASES")
 
 
 class Command(BaseCommand):
@@ -50,6 +65,7 @@ class Command(BaseCommand):
             for problem in check_address():
                 if not problem.is_silenced():
                     self.stderr.write(str(problem))
+        choose_all(words)
         prepare()
         main(words, f"{os.path.basename(argv[0])} {argv[1]}")
 
@@ -59,9 +75,10 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the command of call_command in this process."""
-        before = {name: os.environ.get(name) for name in (NAME_VARIABLE, "SUPERVISOR_DATABASE_URL")}
+        before = {name: os.environ.get(name) for name in _CHANGED}
         try:
             words = choose_database([*args, *options["words"]])
+            choose_all(words)
             prepare()
             code = run(words, "manage.py supervisor")
         finally:  # the next call may be for another database, and this process is no worker
@@ -100,10 +117,31 @@ def choose_database(words: list[str]) -> list[str]:
     if given.database not in connections or not belongs(given.database):
         known = ", ".join(filter(belongs, connections)) or "none"
         raise CommandError(f"--database {given.database!r} names no database with a queue. These have one: {known}")
-    os.environ[NAME_VARIABLE] = given.database
+    if given.database != DEFAULT_DB_ALIAS and (problem := sharing(given.database)):
+        raise CommandError(f"--database {given.database}: {problem}. {SHARING_REMEDY}.")
+    os.environ[NAME_VARIABLE] = database_name(given.database)
     if names_database() and (difference := check_address()):
         raise CommandError(f"--database {given.database}: {difference[0].msg} {difference[0].hint}")
     return others
+
+
+def choose_all(words: list[str]) -> None:
+    """If nothing chooses a database, let the command of *words* work on all queues, or say which it leaves out."""
+    command, options = next(iter(words), None), {word.partition("=")[0] for word in words}
+    if command not in _ON_ALL + _ON_ONE or options & {"--database-url", "--help"} or worker_database():
+        return
+    if len(found := queues()) < 2:
+        return
+    usual, *others = found
+    # Scripts of other projects read the document of one database.
+    keeps_form = "--json" in options and not has_tenant_databases()
+    if command in _ON_ONE or keeps_form or names_database() or f"{_LISTEN}_FILE" in os.environ:
+        if not any(f"SUPERVISOR_DATABASES{end}" in os.environ for end in ("", "_FILE")):
+            say(f"this leaves out the queues of {', '.join(others)}: choose one with --database ALIAS")
+        return
+    os.environ["SUPERVISOR_DATABASES"] = json.dumps({database_name(one): address(connections[one]) for one in found})
+    if direct := os.environ.pop(_LISTEN, None):
+        os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual): direct})
 
 
 def prepare() -> None:
