@@ -4,8 +4,9 @@ import asyncio
 import os
 import signal
 import time
+from typing import Any
 
-from supervisor import Cancel, Ended, Job, handler
+from supervisor import Batch, Cancel, Ended, Job, handler
 from tests.support.handlers import record
 
 
@@ -53,3 +54,17 @@ async def deaf_step(job: Job, blocks: bool) -> None:
     await job.step("quick", int, timeout=0.1)
     await asyncio.sleep(0.6)  # beyond the limit of that step, which has ended
     await job.step("charge", on_the_loop if blocks else charge, timeout=0.2)
+
+
+@handler("end.batch", batch=10, kill_after=0.1)
+async def batch(items: Batch[dict[str, Any]]) -> None:
+    record(items.jobs[0], f"call {len(items)}")
+    while not any(job.cancelled for job in items.jobs):
+        await asyncio.sleep(0.02)
+    await asyncio.sleep(1.5)  # far beyond kill_after
+
+
+@handler("end.deaf_batch", batch=10, kill_after=0.1)
+def deaf_batch(items: Batch[dict[str, Any]]) -> None:
+    record(items.jobs[0], f"call {len(items)}")
+    time.sleep(600)

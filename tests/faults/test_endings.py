@@ -53,6 +53,25 @@ def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
     assert get_job(conn, ids[0]).reason == "deadline"
 
 
+def test_a_batch_is_killed_for_a_deadline_only_when_none_of_its_jobs_has_time_left(db, service):
+    conn = db.connect()
+    goes_on, deaf = ([enqueue(conn, kind).id for _ in range(2)] for kind in ("end.batch", "end.deaf_batch"))
+    running = service(handlers=HANDLERS, processes=1, concurrency=10)
+    db.wait_for("select count(*) from effects where note = 'call 2'", 2, 30)
+
+    def miss_deadline(*ids):
+        conn.execute("update supervisor.job set finish_within = '1 ms' where id = any (%s)", [list(ids)])
+        conn.execute("select supervisor.limit_finish(%s::bigint[])", [list(ids)])
+
+    miss_deadline(goes_on[0], deaf[0])
+    db.wait_for("select count(*) from supervisor.history", 2, 30)
+    assert running.events("job.killed") == []
+    miss_deadline(deaf[1])
+    db.wait_for("select count(*) from supervisor.job", 0, 30)
+    assert [get_job(conn, one).reason for one in deaf] == ["deadline"] * 2
+    assert db.value("select count(*) from effects") == 2
+
+
 def test_a_follow_up_learns_of_the_step_that_a_crash_or_a_cancel_has_cut_off(db, service):
     conn = db.connect()
     service(handlers=HANDLERS, processes=1)

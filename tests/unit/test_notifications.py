@@ -68,8 +68,9 @@ def test_jobs_of_a_kind_that_others_run_are_theirs_and_new_kinds_are_asked_about
 
 def test_an_operators_commands_reach_who_carries_them_out() -> None:
     heard = Heard()
-    assert heard.of(cancel=5, session=6, claims=7) == [("cancel", 5, 6, 7, None)]
-    assert heard.of(cancel=5, session=6, claims=7, kill=2) == [("cancel", 5, 6, 7, 2.0)]
+    assert heard.of(cancel=5, session=6, claims=7) == [("cancel", 5, 6, 7, None, False)]
+    assert heard.of(cancel=5, session=6, claims=7, kill=2) == [("cancel", 5, 6, 7, 2.0, False)]
+    assert heard.of(cancel=5, session=6, claims=7, kill=2, overdue=True) == [("cancel", 5, 6, 7, 2.0, True)]
     paused = heard.of(queue="q", priorities=[], at=NOW, settings={"paused": False})
     assert paused == [("settings", "q", {"paused": False})]
 

@@ -60,10 +60,14 @@ async def try_tend(conn: AsyncConnection, schema: str, *, idle_s: float = 10.0) 
 
 async def cancels_of(
     conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int]]
-) -> list[tuple[int, int, float | None]]:
-    """Return those of *runs* (id, token) that were cancelled, each with the seconds until its worker may be killed."""
+) -> list[tuple[int, int, float | None, bool]]:
+    """Return those of *runs* (id, token) that were cancelled.
+
+    Each comes with the seconds until its worker may be killed, and with whether its `finish_within` has passed.
+    """
     ids, claims = numbers(run[0] for run in runs), numbers(run[1] for run in runs)
-    return [(row[0], row[1], row[2]) for row in await rows(conn, schema, "cancels_of", ids=ids, claims=claims)]
+    found = await rows(conn, schema, "cancels_of", ids=ids, claims=claims)
+    return [(row[0], row[1], row[2], bool(row[3])) for row in found]
 
 
 async def leased_of(

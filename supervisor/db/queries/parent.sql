@@ -151,7 +151,8 @@ select extract(epoch from min(s.expires_at) - clock_timestamp())::float8
 
 
 -- cancels_of: find out which of these runs were cancelled. See functions/080_operate.sql.
-select id, claims, kill_in_s from {schema}.cancels_of(%(ids)s::bigint[], %(claims)s::bigint[])
+select c.id, c.claims, c.kill_in_s, (select j.finish_by from {schema}.job j where j.id = c.id) <= clock_timestamp()
+  from {schema}.cancels_of(%(ids)s::bigint[], %(claims)s::bigint[]) c
 
 
 -- pass_gates: let jobs pass their gates if they no longer have to wait. See functions/046_notes.sql.

@@ -6,7 +6,8 @@
 
 Always true: before a worker is killed, its scoreboard names the job that this is for. So this job ends as cancelled,
 and the jobs that ran beside it are queued again, uncharged. If the job or its handler has ended in the meantime, no
-worker is killed.
+worker is killed. A job that has missed its deadline is stopped in the same way. But its worker is not killed while
+another job of the same batch may go on: the call was not asked to stop then.
 
 Elsewhere: the command itself (functions/080_operate.sql); how a handler is stopped (worker/run.py); the recovery
 (parent/workers/crash_policy.py).
@@ -15,7 +16,7 @@ Elsewhere: the command itself (functions/080_operate.sql); how a handler is stop
 import asyncio
 import time
 from collections.abc import Callable, Container, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
@@ -32,6 +33,14 @@ _LOOK_EVERY_S: Final = 0.1
 _MOST: Final = 1000
 
 log = get_logger("parent")
+
+
+class _Doom(NamedTuple):
+    """A run for which a worker is to be killed: by an operator's word, or because it is *overdue*."""
+
+    job_id: int
+    token: int
+    overdue: bool
 
 
 class Cancellations:
@@ -56,15 +65,15 @@ class Cancellations:
         self._periodic = periodic
         self._workers = workers
         self._health = health
-        self._doomed: dict[tuple[int, int], tuple[WorkerProcess, float]] = {}  # run -> its worker, when to kill it
+        self._doomed: dict[_Doom, tuple[WorkerProcess, float]] = {}  # its worker, and when to kill that
         self._some = asyncio.Event()
         self._ask = asyncio.Event()
 
-    def heard(self, job_id: int, session: int, token: int, kill_s: float | None = None) -> None:
+    def heard(self, job_id: int, session: int, token: int, kill_s: float | None = None, overdue: bool = False) -> None:
         """Act on a notification: this run was cancelled. Its worker is killed after *kill_s* seconds; None: never."""
         for worker in self._workers():
             if session in worker.sessions():
-                self._tell(worker, job_id, token, kill_s)
+                self._tell(worker, _Doom(job_id, token, overdue), kill_s)
 
     def look_now(self) -> None:
         """Ask the database soon: notifications may have been lost, or may be lost from now on."""
@@ -76,12 +85,19 @@ class Cancellations:
             await self._some.wait()
             self._some.clear()
             while self._doomed:
-                due = {run: worker for run, (worker, at) in self._doomed.items() if time.monotonic() >= at}
-                asked = (worker.note_last_stacks(_started(worker, due)) for worker in set(due.values()))
+                due = self._due()
+                runs = {doom[:2] for doom in due}
+                asked = (worker.note_last_stacks(_started(worker, runs)) for worker in set(due.values()))
                 await asyncio.gather(*asked)
-                for run, worker in due.items():
-                    self._kill(worker, *run)
+                for doom, worker in due.items():
+                    self._kill(worker, doom)
                 await asyncio.sleep(_LOOK_EVERY_S)
+
+    def _due(self) -> dict[_Doom, WorkerProcess]:
+        late = {doom: worker for doom, (worker, at) in self._doomed.items() if time.monotonic() >= at}
+        runs = {doom[:2] for doom in late}
+        spared = {run for worker in set(late.values()) for run in _beside_others(worker, runs)}
+        return {doom: worker for doom, worker in late.items() if not (doom.overdue and doom[:2] in spared)}
 
     async def look(self) -> None:
         """Ask the database for cancellations after each reconnect, and regularly while no notifications arrive."""
@@ -106,29 +122,29 @@ class Cancellations:
             found = await self._link.call(
                 lambda conn, part=part: parent_sql.cancels_of(conn, self._settings.schema_, part)  # type: ignore[misc]
             )
-            for job_id, token, kill_s in found:
-                self._tell(runs[job_id, token], job_id, token, kill_s)
+            for job_id, token, kill_s, overdue in found:
+                self._tell(runs[job_id, token], _Doom(job_id, token, overdue), kill_s)
 
-    def _tell(self, worker: WorkerProcess, job_id: int, token: int, kill_s: float | None) -> None:
-        worker.tell(CancelJob(job_id, token))
+    def _tell(self, worker: WorkerProcess, doom: _Doom, kill_s: float | None) -> None:
+        worker.tell(CancelJob(doom.job_id, doom.token))
         if kill_s is not None:
             at = time.monotonic() + max(0.0, kill_s)
-            known = self._doomed.get((job_id, token))
-            self._doomed[job_id, token] = (worker, at if known is None else min(at, known[1]))
+            known = self._doomed.get(doom)
+            self._doomed[doom] = (worker, at if known is None else min(at, known[1]))
             self._some.set()
 
-    def _kill(self, worker: WorkerProcess, job_id: int, token: int) -> None:
-        entry = _held(worker, job_id, token) if worker.alive else None
+    def _kill(self, worker: WorkerProcess, doom: _Doom) -> None:
+        entry = _held(worker, doom.job_id, doom.token) if worker.alive else None
         if entry is None or worker.state is ProcessState.KILLED:
-            del self._doomed[job_id, token]
+            del self._doomed[doom]
             return
         if entry.phase is not Phase.STARTED:
             return  # the worker is handing it back
-        del self._doomed[job_id, token]
+        del self._doomed[doom]
         worker.board.mark_killed(entry.index, cancelled=True)
         log.warning(
             "job.killed",
-            job_id=job_id,
+            job_id=doom.job_id,
             kind=entry.kind,
             slot=worker.number,
             pid=worker.pid,
@@ -142,6 +158,14 @@ class Cancellations:
 def _started(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:
     """Return the entries of those *runs* that go on in *worker*."""
     return [entry for entry in worker.board.started() if (entry.job_id, entry.token) in runs] if worker.alive else []
+
+
+def _beside_others(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Return the runs of those calls in *worker* that also have a run which is not among *runs*."""
+    started = worker.board.started() if worker.alive else []
+    calls = {(entry.job_id, entry.token): worker.board.mark(entry) for entry in started}
+    going_on = {mark for run, mark in calls.items() if run not in runs}
+    return [run for run, mark in calls.items() if mark in going_on]
 
 
 def _held(worker: WorkerProcess, job_id: int, token: int) -> ScoreboardEntry | None:

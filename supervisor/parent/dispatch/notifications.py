@@ -98,7 +98,8 @@ class Notifications:
             self._heartbeat.beat_now()
         elif "cancel" in message:
             kill_s = None if message.get("kill") is None else float(message["kill"])
-            self._cancellations.heard(int(message["cancel"]), int(message["session"]), int(message["claims"]), kill_s)
+            run = int(message["cancel"]), int(message["session"]), int(message["claims"])
+            self._cancellations.heard(*run, kill_s, "overdue" in message)
         elif "gate" in message:
             self.on_gates(float(message["at"]))
         elif "settings" in message:

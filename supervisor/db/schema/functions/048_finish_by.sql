@@ -44,7 +44,8 @@ $fn$;
 --
 -- Returns  [queue, kind] of each job that was buried.
 -- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.
--- Sends    for a running job what cancel_job sends. Its worker is killed after the kill_after that its service declares.
+-- Sends    for a running job what cancel_job sends. Its worker is killed after the kill_after that its service declares,
+--          but not while other jobs of the same batch may go on.
 create or replace function {schema}.end_overdue(p_ids bigint[]) returns jsonb
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -67,7 +68,8 @@ begin
               into v_kill from {schema}.handler_version v where v.expires_at > clock_timestamp();
             update {schema}.job j set cancel_at = coalesce(j.cancel_at, j.finish_by), kill_at = v_kill where j.id = v_id;
             perform pg_notify({channel}, json_build_object(
-                'cancel', v_id, 'session', v_job.lease, 'claims', v_job.claims, 'kill', extract(epoch from v_kill - clock_timestamp()))::text);
+                'cancel', v_id, 'session', v_job.lease, 'claims', v_job.claims, 'overdue', true,
+                'kill', extract(epoch from v_kill - clock_timestamp()))::text);
         end if;
     end loop;
     return v_ended;
