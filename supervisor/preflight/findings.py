@@ -49,6 +49,11 @@ RULES: Final = {
         "could not be followed to their last step",
         "move what the handler does between its steps into steps, and open clients at their first use",
     ),
+    "shared": Rule(
+        "warning",
+        "would be dead if they came to both of two steps",
+        "give all uses of a name the same new name, or leave them all as they are",
+    ),
     "agent": Rule("note", "were not followed into an agent that release 0.2.0 has begun", "keep its name and tools"),
     "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),

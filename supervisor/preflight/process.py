@@ -28,6 +28,7 @@ from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, Sup
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
 from supervisor.preflight.findings import Findings, Misfit
+from supervisor.preflight.former_names import shared_name
 from supervisor.preflight.replay import MOST_S, Replay
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import refuse_outside_calls
@@ -65,7 +66,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         used, _ = read_only(conn)
-        refuse_outside_calls()
+        refuse_outside_calls("Run the check on Linux, for example in the image that you deploy")
         sys.path.insert(0, os.getcwd())
         import_handlers(asked["handlers"])
         refuse_file_changes(asked["scratch"])
@@ -109,6 +110,8 @@ def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findin
     findings, replays = Findings(jobs=len(page)), []
     for job, steps in page:
         found = _misfit(job.kind, job.payload)
+        if found is None and (handler := registry().get(job.kind)) and (shared := shared_name(handler.fn)):
+            findings.add("jobs", job.kind, shared, [job.id])
         if found is None and steps:
             try:
                 replays.append(Replay(job, [readable(step) for step in steps]))

@@ -138,9 +138,11 @@ class Replay(Performance):
             return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
             return Misfit("unknown", f"the code between its steps took more than {MOST_S:g} s")
-        if error is not None and not is_wait(error):
-            return self.failure(error)
         conductor = self._conductor
+        if error is not None and not is_wait(error):
+            if conductor is not None and any(call.name == TIMER and call.handled for call in conductor.failed):
+                return Misfit("order", f"{left_out[0].name!r} was cut off by a time limit, and is not asked for again")
+            return self.failure(error)
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
         return Misfit("skipped", repr(left_out[0].name))
@@ -167,7 +169,11 @@ class Replay(Performance):
 
 
 def _counts(step: StoredStep) -> bool:
-    if step.kind == "branch" or step.name == TIMER or step.seen == CANCELLED or step.origin == FORGOTTEN:
+    if step.kind == "branch" or step.name == TIMER or step.origin == FORGOTTEN:
+        return False
+    if step.kind == "step":  # however its function has ended, unless an operator has said that it had no effect
+        return not (step.state == "failed" and step.value is None and step.again == "next")
+    if step.seen == CANCELLED:
         return False
     to_try_again = step.again in ("next", "retry") or (step.state == "begun" and step.failures > 0)
     return not to_try_again

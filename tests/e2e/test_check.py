@@ -178,6 +178,83 @@ def test_a_renamed_step_of_a_job_with_a_follow_up_is_noted(db, shop):
     assert [(one["check"], one["detail"]) for one in shop.found(code=0)["findings"]] == [("former", "'first'")]
 
 
+UNFINISHED = """
+import asyncio
+from supervisor import Job, handler
+
+async def charge():
+    await asyncio.sleep(600)
+
+@handler("fails", backoff=lambda _: 3600)
+async def fails(job: Job):
+    await job.step("NAME", charge, timeout=0.05)
+
+@handler("pauses")
+async def pauses(job: Job):
+    await job.step("NAME", charge, timeout=0.05, attempts=2, backoff=lambda _: 3600)
+
+@handler("gives up", backoff=lambda _: 3600)
+async def gives_up(job: Job):
+    await job.step("first", int)
+    await asyncio.wait_for(job.step("NAME", charge), 0.5)
+"""
+
+
+def test_a_renamed_step_that_may_have_had_its_effect_is_a_problem(db, shop):
+    kinds = ["fails", "gives up", "pauses"]
+    for kind in kinds:
+        enqueue(db.connect(), kind)
+    shop.write(UNFINISHED.replace("NAME", "charge"))
+    running = shop.deploy()
+    db.wait_for("select count(*) from supervisor.job where run_at > now() + interval '10 minutes'", 3, 60)
+    running.stop()
+    assert shop.found(code=0)["findings"] == []
+    shop.write(UNFINISHED.replace('"NAME", charge', '"pay", charge, formerly="charge"'))
+    assert shop.found(code=0)["findings"] == []
+    shop.write(UNFINISHED.replace("NAME", "pay"))
+    assert [(one["kind"], one["check"]) for one in shop.found()["findings"]] == [(kind, "order") for kind in kinds]
+
+
+HALVES = """
+from supervisor import Job, handler
+
+def later(job):
+    job.step("bye", int, formerly=["mail"])
+
+@handler("first")
+def first(job: Job):
+    job.step("hello", int, formerly="mail")
+    job.step("mail", int)
+
+@handler("second")
+def second(job: Job):
+    job.step("mail", int)
+    later(job)
+
+@handler("both")
+def both(job: Job):
+    job.step("bye", int, formerly="mail")
+    later(job)
+"""
+
+
+def test_a_name_of_which_only_some_uses_are_renamed_is_warned_of(db, shop):
+    for kind in ("first", "second", "both"):
+        enqueue(db.connect(), kind)
+    shop.write(HALVES)
+    assert [(one["kind"], one["detail"]) for one in shop.found(code=exit_codes.WARNINGS)["findings"]] == [
+        ("first", "'hello' and 'mail' are both stored as 'mail'"),
+        ("second", "'bye' and 'mail' are both stored as 'mail'"),
+    ]
+
+
+def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(shop, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import platform\nplatform.machine = lambda: 'riscv64'")
+    shop.write("")
+    said = " ".join(shop.check(code=1).err.split())
+    assert ("Run the check on Linux" in said, "--canary" in said) == (True, False)
+
+
 def test_a_follow_up_that_has_undone_a_step_passes(db, shop):
     undo = """from supervisor import Ended
 @handler("undo")

@@ -1,0 +1,65 @@
+"""Finds a former name that another step still uses, by reading the source of a handler.
+
+A run stops at the second of these steps. A replay may not come that far, because it ends at the last stored step.
+
+Always true: no code of the application is run. Only names that are written out are seen, in the handler and in the
+functions of the application that it names.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from functools import cache
+from types import FunctionType
+from typing import Any, Final
+
+from supervisor.preflight.findings import Misfit
+from supervisor.worker.durable.branches import is_library
+
+_NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))
+
+
+@cache
+def shared_name(function: Callable[..., Any]) -> Misfit | None:
+    """The finding for a handler in which two steps would share what is stored under one name."""
+    users: defaultdict[str, set[str]] = defaultdict(set)
+    for call in _calls(function):
+        if isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
+            given = {one.arg: one.value for one in call.keywords}
+            for name in _texts(call.args[0] if call.args else given.get("name")):
+                for stored in (name, *_texts(given.get("formerly"))):
+                    users[stored].add(name)
+    for stored, names in users.items():
+        if len(names) > 1:
+            return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored!r}")
+    return None
+
+
+def _calls(function: Callable[..., Any]) -> Iterator[ast.Call]:
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    left: list[Any] = [function]
+    read = set()
+    while left:
+        one = left.pop()
+        one = inspect.unwrap(one) if type(one) is FunctionType else None
+        if type(one) is not FunctionType or one in read or is_library(one.__globals__, package):
+            continue
+        read.add(one)
+        try:
+            source = inspect.getsource(one)
+            tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
+        except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
+            continue
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Call):
+                yield node
+            elif isinstance(node, ast.Name):
+                left.append(one.__globals__.get(node.id))
+
+
+def _texts(node: ast.expr | None) -> list[str]:
+    items = node.elts if isinstance(node, ast.List | ast.Tuple) else [node]
+    return [one.value for one in items if isinstance(one, ast.Constant) and isinstance(one.value, str)]
