@@ -221,6 +221,32 @@ def test_a_restart_keeps_the_waiting_messages_also_from_a_task_that_is_left_behi
     assert post(stage, "t f").go().result == "abcdef"
 
 
+@pytest.mark.parametrize("look", ["never", "cancel", "await", "done", "result", "wait", "callback"])
+def test_a_restart_keeps_the_message_of_a_task_that_the_handler_has_not_looked_at(stage, look):
+    async def run(job: Job, again: bool = False) -> str:
+        if again:
+            return await job.receive("stop")
+        stop = asyncio.create_task(job.receive("stop"))
+        if look == "callback":
+            stop.add_done_callback(id)
+        if look == "wait":
+            await asyncio.wait([stop])
+        for _ in range(2):
+            await job.receive("work")
+        if look == "await":
+            await stop
+        elif look in ("cancel", "done", "result"):
+            getattr(stop, look)()
+        job.restart(again=True)
+
+    stage.start(run)
+    for message in ("stop first", "work a", "work b", "stop second"):
+        post(stage, message).go()
+        if stage.status == "done":
+            break
+    assert stage.result == ("first" if look in ("never", "cancel") else "second")
+
+
 def test_a_retry_from_a_step_receives_its_messages_again(stage):
     async def run(job: Job) -> list[str]:
         got = [await job.receive("t") for _ in range(3)]

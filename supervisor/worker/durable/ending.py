@@ -27,7 +27,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.branches import upwards
-from supervisor.worker.durable.call import Call, Timer
+from supervisor.worker.durable.call import CANCELLED, Call, Timer
 from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.onward import Closed
 from supervisor.worker.durable.origin import FORGOTTEN
@@ -118,7 +118,12 @@ def _slow(conductor: Conductor) -> bool:
 async def _restart(steps: WorkerSteps) -> BaseException:
     run = steps.run
     assert steps.restarts_with is not None
+    for call, task in steps.in_background:
+        if not task.noticed:  # the handler has not seen this message, so it waits again
+            call.step = call.stored._replace(state="woken", seen=CANCELLED)
+            steps.conductor.notes.add(call)
     try:
+        await steps.conductor.notes.flush()
         await steps.offers.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
     except BaseException as error:
         return error

@@ -56,6 +56,7 @@ from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.streams import StreamPart
 from supervisor.worker.durable.transaction import WorkerStepTransaction
 from supervisor.worker.durable.unawaited import Unawaited
+from supervisor.worker.durable.watch import MessageTask
 from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
@@ -88,6 +89,8 @@ class WorkerSteps:
         """The latest transaction whose block did not run, because an earlier run had committed it."""
         self.incurable: list[tuple[BaseException, str]] = []
         """Errors that each retry would raise again, and what a person can do about them."""
+        self.in_background: list[tuple[Call, MessageTask]] = []
+        """The messages that came to a task for which nothing waited."""
         self._names: set[str] = set()  # those that are checked
         self._strangers: dict[Any, Branch] = {}
 
@@ -179,7 +182,7 @@ class WorkerSteps:
         call = self.new_call(topic, "message")
         if timeout is not None:
             call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
-        return self._drive(call, self._wait(call))
+        return self._drive(call, self._receive(call))
 
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Run *jobs* and give their results."""
@@ -290,6 +293,12 @@ class WorkerSteps:
     def _wait(self, call: Call) -> Procedure:
         yield from self.ask(call)
         return self._outcome(call)
+
+    def _receive(self, call: Call) -> Procedure:
+        value = yield from self._wait(call)
+        if (receiver := call.receiver) and isinstance(receiver.task, MessageTask) and not receiver.is_awaited:
+            self.in_background.append((call, receiver.task))
+        return value
 
     def _first(self, calls: list[Call]) -> Procedure:
         for call in calls:

@@ -82,6 +82,31 @@ class _BranchTask(asyncio.Task[Any]):
         return self._fingerprint
 
 
+class MessageTask(_BranchTask):
+    """A task that is only a `job.receive`. It notes whether anybody has learned that it is done."""
+
+    noticed = False
+
+    def done(self) -> bool:
+        """As in any task."""
+        self.noticed = super().done()
+        return self.noticed
+
+    def result(self) -> Any:
+        """As in any task."""
+        self.done()
+        return super().result()
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:
+        """As in any task."""
+        self.done()
+        super().add_done_callback(fn, **options)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self.done()
+        return super().__await__()
+
+
 class _Tasks:
     """A task factory around the one that the loop had before."""
 
@@ -114,7 +139,9 @@ class _Tasks:
         self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: Branch | None = None
     ) -> asyncio.Task[Any]:
         if self._before is None and branch is not None and branch.own:
-            return _BranchTask(branch.fingerprint, coro, loop=loop, **options)
+            asked = branch.tree.unawaited.get(id(branch.coroutine))
+            kind = MessageTask if asked is not None and asked[0].kind == "message" else _BranchTask
+            return kind(branch.fingerprint, coro, loop=loop, **options)
         if self._before is None:
             return asyncio.Task(coro, loop=loop, **options)
         task: asyncio.Task[Any] = self._before(loop, coro, **options)

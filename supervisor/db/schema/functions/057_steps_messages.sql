@@ -55,10 +55,15 @@ end
 $fn$;
 
 -- forget_received: remove the messages that a job has received. Internal; the caller is about to delete all of its steps.
+--
+-- A message that was taken waits again if the run has given up its step since: its handler has never seen it.
 create or replace function {schema}.forget_received(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     perform {schema}.settle_offers(p_id);
+    update {schema}.message m set taken = false, step = null
+     where m.job_id = p_id and m.taken
+       and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = 0 offset 0);
     delete from {schema}.message m where m.job_id = p_id and m.taken;
 end
 $fn$;
