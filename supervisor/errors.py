@@ -459,8 +459,9 @@ class JobCancelled(SupervisorError):
 
     Attributes:
         job_id: The job's id.
-        reason: ``operator``; ``parent`` if a job that had to be done first is dead or cancelled; ``expired`` if it had
-            not started in time; ``deleted`` if an operator has deleted it.
+        reason: ``operator``; ``parent`` if a job that had to be done first is dead or cancelled, or if the job that
+            gathered it has stopped waiting, as at its deadline; ``expired`` if it had not started in time; ``deleted``
+            if an operator has deleted it.
         error: The text of its last error. None if there is none.
     """
 

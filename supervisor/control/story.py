@@ -162,13 +162,17 @@ def _beginning(row: Mapping[str, Any]) -> Iterator[Step]:
 def _entry(entry: Mapping[str, Any]) -> Step:
     event = str(entry.get("event"))
     facts = {"status": "dead", "by": "unknown role"} | {
-        key: str(entry.get(key)) for key in ("attempt", "status", "by", "was", "to") if entry.get(key) is not None
+        key: str(entry.get(key))
+        for key in ("attempt", "status", "by", "was", "to", "parent")
+        if entry.get(key) is not None
     }
     facts.setdefault("attempt", "?")
     for name in ("was", "to"):
         if (point := _time(entry.get(name))) is not None:
             facts[name] = _utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
+    if event == "cancelled" and "parent" in entry:
+        sentence = "cancelled, because job {parent} no longer waits for it"
     if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):
         sentence = "moved by an operator ({by}) to {to}; it had waited without a time limit"
     try:

@@ -372,8 +372,9 @@ class Job:
     def undo(self, step: EndedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
         """In a handler of `when_dead`: take back *step*, of `ended.steps` or `.unfinished`, by a step with *function*.
 
-        If the ended job is retried, it begins again at the earliest step that was undone. The *options* are those of
-        `step`. Await it in an `async def` handler.
+        A retry of the ended job repeats that step, and each step that began after it had ended. For a step that the
+        handler had cancelled, its start counts instead. The *options* are those of `step`. Await it in an `async def`
+        handler.
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
@@ -468,6 +469,8 @@ class Job:
         """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.
 
         Each run reads all steps of its job. A loop that goes on for long calls this from time to time, with its state.
+        Messages that wait are kept. So is one that `create_task(job.receive(...))` has got, if the handler has not
+        looked at that task since.
 
         Raises:
             InvalidStep: The arguments do not fit the handler. The job is dead.

@@ -178,3 +178,19 @@ def test_a_bad_timeout_is_refused_before_the_function_is_called(stage, timeout):
 
     assert "timeout must be" in stage.play(order).error("step")
     assert stage.effects == []
+
+
+def test_another_try_after_a_time_limit_asks_find_with_the_same_key(stage):
+    keys = []
+
+    async def order(job: Job):
+        async def charge():
+            keys.append(job.step_key())
+            await asyncio.sleep(600)
+
+        def find():
+            return "paid" if job.step_key() in keys else None
+
+        return await job.step("charge", charge, timeout=0.05, find=find, find_after=0, attempts=2, backoff=lambda _: 0)
+
+    assert (stage.play(order).result, len(keys)) == ("paid", 1)

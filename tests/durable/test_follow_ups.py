@@ -20,7 +20,7 @@ from supervisor import (
     handler,
     retry_jobs,
 )
-from supervisor.errors import InvalidHandler
+from supervisor.errors import InvalidHandler, SupervisorError
 from supervisor.runtime import encryption
 from supervisor.testing import run
 from tests.db.shared import shares_db
@@ -193,6 +193,110 @@ def test_a_step_that_has_timed_out_can_be_undone_and_then_gets_a_new_key(stage):
 
     assert stage.play(order, when_dead=declared(undo), max_attempts=1).retry().done() == ["refund"]
     assert len(set(keys)) == 2
+
+
+def undoing(stage, name):
+    async def undo(job: Job, ended: Ended):
+        for step in ended.steps:
+            if step.name == name:
+                await job.undo(step, stage.do, "undo")
+
+    return declared(undo)
+
+
+@pytest.mark.parametrize("hotel_first", [True, False])
+def test_a_retry_repeats_only_what_began_after_an_undone_step_had_ended(stage, hotel_first):
+    async def trip(job: Job):
+        mailed = asyncio.Event()
+
+        async def book():
+            await mailed.wait()
+            stage.do("hotel")
+
+        async def mails():
+            for number in (1, 2):
+                await job.step("mail", stage.do, "mail", number)
+            mailed.set()
+
+        async def hotel():
+            await job.step("hotel", book)
+            await job.step("taxi", stage.do, "taxi")
+
+        await asyncio.gather(*(branch() for branch in ([hotel, mails] if hotel_first else [mails, hotel])))
+        await job.step("tell", stage.do, "tell")
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+
+    stage.play(trip, when_dead=undoing(stage, "hotel"))
+    booked = ["hotel", "taxi", "tell"]
+    assert stage.retry().done() == ["mail 1", "mail 2", *booked, "undo", *booked]
+
+
+@pytest.mark.parametrize("way", ["steps", "semaphore", "pool"])
+def test_an_item_that_is_undone_is_the_only_one_that_runs_again(stage, way):
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[-1], stage.do, "undo")
+
+    async def order(job: Job):
+        room, left = asyncio.Semaphore(2), list("abc")
+
+        async def book(item):
+            if item == "a":
+                while "c" not in stage.effects:
+                    await asyncio.sleep(0.01)
+            return stage.do(item)
+
+        async def in_turn(item):
+            async with room:
+                await job.step("book", book, item)
+
+        async def worker():
+            while left:
+                await job.step("book", book, left.pop(0))
+
+        if way == "pool":
+            await asyncio.gather(worker(), worker())
+        else:
+            await asyncio.gather(*(job.step("book", book, one) if way == "steps" else in_turn(one) for one in left))
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+
+    assert stage.play(order, when_dead=declared(undo)).retry().done() == ["b", "c", "a", "undo", "a"]
+
+
+@pytest.mark.parametrize("undone", ["a", "b"])
+def test_a_retry_from_a_forgotten_step_names_the_undoing(stage, undone):
+    async def order(job: Job):
+        for name in "abc":
+            await job.step(name, int)
+        raise Cancel("no")
+
+    stage.play(order, when_dead=undoing(stage, undone))
+    with pytest.raises(SupervisorError, match=f"has no step 'c'.* follow-up has undone {undone}, .* plain retry"):
+        stage.retry(from_step="c")
+
+
+@pytest.mark.parametrize("way", ["deadline", "restart", "cancel"])
+def test_gathered_jobs_are_told_of_an_operator_only_if_there_was_one(stage, told, way):
+    async def part(job: Job, depth: int):
+        await (job.gather("parts", [parts.new_job(depth - 1)]) if depth else job.wait_for("go"))
+
+    async def whole(job: Job, again: bool = False):
+        if not again:
+            gathering = asyncio.create_task(job.gather("parts", [parts.new_job(1)]))
+            if way == "restart":
+                await job.sleep("patience", DAY)
+                job.restart(again=True)
+            await gathering
+
+    parts = declared(part, when_dead=told)
+    stage.start(whole, finish_within=DAY if way == "deadline" else None)
+    if way == "cancel":
+        cancel_jobs(stage.conn, stage.id)
+    stage.go(2 * DAY).go()
+    assert [one.reason for one in told.got] == ["operator" if way == "cancel" else "parent"] * 2
+    if way != "restart":
+        assert stage.signal("go").retry().status == "done"
 
 
 def test_a_retry_that_comes_before_the_follow_up_waits_for_it(stage):

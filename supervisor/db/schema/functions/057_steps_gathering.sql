@@ -64,7 +64,7 @@ begin
      where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
     update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child = p_id;
     v_withdrawn := array(select d.id from {schema}.dead_letter d
-                          where d.id = any (v_withdrawn) and d.status = 'cancelled' and d.reason = 'operator'
+                          where d.id = any (v_withdrawn) and d.status = 'cancelled' and d.reason in ('operator', 'parent')
                             and d.headers ->> {parent_header} = p_id::text order by d.id);
     if v_withdrawn <> '{}' then
         begin

@@ -36,6 +36,7 @@ $fn$;
 --
 -- Depth    A loop goes through the generations. Meanwhile a setting keeps bury from calling this again.
 -- Time     It stops when the statement has run for 2 seconds, or for a quarter of its time limit. Notes do the rest.
+-- Reason   operator, if one has cancelled the job that added the member. Otherwise parent: its entry for noted says so.
 -- Rights   those of its owner: a worker may not give the commands of operators.
 create or replace function {schema}.cancel_unwanted(p_ids bigint[]) returns void
 language plpgsql security definer
@@ -61,6 +62,13 @@ begin
              where not exists (select from {schema}.job_after l
                                 cross join lateral (select from {schema}.job j where j.id = l.child offset 0) waits
                                 where l.parent = m.id and l.failed = 'gather' and l.withdrawn is null offset 0));
+        update {schema}.job j
+           set cancel_at = clock_timestamp(),
+               errors = {schema}.noted(j.errors, jsonb_build_object(
+                   'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims, 'parent', j.headers ->> {parent_header}))
+         where j.id = any (v_part) and j.cancel_at is null
+           and case when j.headers ->> {parent_header} ~ '^[0-9]{1,18}$' then not exists (
+                    select from {schema}.dead_letter d where d.id = (j.headers ->> {parent_header})::bigint and d.reason = 'operator' offset 0) end;
         v_part := array(select c.id from {schema}.cancel_job(v_part, null) c where c.what = 'cancelled');
         v_left := v_left[201:] || {schema}.withdraw_links(v_part, '{}');
     end loop;

@@ -33,6 +33,7 @@ declare
     v_some    text;
     v_more    bigint;
     v_doubted boolean;
+    v_undone  text;
 begin
     select s.* into v_step from {schema}.step s
      where s.job_id = p_id and s.kind <> 'branch' and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
@@ -51,12 +52,18 @@ begin
                    row_number() over (order by s.place, s.name, s.number) as ord
               from {schema}.step s
              where s.job_id = p_id and s.kind <> 'branch' and (not p_to_answer or {schema}.answerable(s))) x;
+    select string_agg(u.name, ', ' order by u.name) into v_undone
+      from (select jsonb_object_keys(d.headers -> {undone_header}) as name from {schema}.dead_letter d
+             where d.id = p_id and jsonb_typeof(d.headers -> {undone_header}) = 'object' limit 10) u;
     raise exception 'job % has no step %', p_id,
-          case when v_some is null then case when p_to_answer then 'in doubt: retry it instead' else 'yet' end
+          case when v_some is null then case when p_to_answer then 'in doubt: retry it instead'
+                                             when v_undone is null then 'yet' else quote_literal(p_step) end
                else quote_literal(p_step)
                     || case when not p_to_answer then '' when v_doubted then ' in doubt' else ' that can be answered' end
                     || ', only ' || translate(v_some, E'\r\n', '  ')
                     || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
+          || coalesce('. A follow-up has undone ' || translate(v_undone, E'\r\n', '  ')
+                      || ', and the job forgets such a step and those that came after it. A plain retry runs them again', '')
           using errcode = '22023';
 end
 $fn$;
@@ -107,18 +114,22 @@ $fn$;
 -- Params   p_from: as in named_step; null: the first one.
 create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
 language plpgsql as $fn$
+declare
+    v_place integer := case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place end;
 begin
-    perform {schema}.forget_from(p_id, case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place end);
+    perform {schema}.forget_from(p_id, v_place, v_place);
 end
 $fn$;
 
--- forget_from: forget the steps of a job that does not run, from a place on. Internal.
-create or replace function {schema}.forget_from(p_id bigint, p_place integer) returns void
+-- forget_from: forget the steps of a job that does not run: the one at p_place, and those whose places are after
+-- p_after. Internal.
+create or replace function {schema}.forget_from(p_id bigint, p_place integer, p_after integer) returns void
 language plpgsql as $fn$
 begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
-     where s.job_id = p_id and s.place >= p_place and s.kind = 'step';
-    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place >= p_place returning s.name, s.number, s.kind)
+     where s.job_id = p_id and (s.place = p_place or s.place > p_after) and s.kind = 'step';
+    with gone as (delete from {schema}.step s where s.job_id = p_id and (s.place = p_place or s.place > p_after)
+                  returning s.name, s.number, s.kind)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
     perform {schema}.drop_gathered(p_id);

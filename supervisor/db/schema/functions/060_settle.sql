@@ -4,7 +4,8 @@
 -- Otherwise they would push out the reasons of earlier failures.
 -- Params   p_entry: an object with "at", "event" and further fields. Events are those of move_jobs that had an error (with
 --          "attempt", "claims", "error"), and commands of operators: retried, cancelled (for a running job: it was
---          asked to stop), rescheduled (with "was", "to"). Commands have "by", the database role.
+--          asked to stop), rescheduled (with "was", "to"). Commands have "by", the database role. A cancel has
+--          "parent" if it came from the job that gathered this one.
 create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
 language sql immutable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
@@ -42,7 +43,10 @@ begin
                as b (id, status, reason, attempts, crashes, error, entry)
          cross join lateral (select x.ctid as tid from {schema}.job x where x.id = b.id offset 0) p
          where j.ctid = p.tid
-        returning {j.buried_columns}, j.priority, j.gated, b.status, b.reason,
+        returning {j.buried_columns}, j.priority, j.gated, b.status,
+                  case when b.reason <> 'operator' then b.reason  -- cancel_unwanted names the parent that has cancelled it
+                       when jsonb_path_query_array(j.errors, '$[*] ? (@.event == "cancelled")') -> -1 ? 'parent' then 'parent'
+                       else b.reason end as reason,
                   coalesce(b.attempts, j.attempts) as attempts, coalesce(b.crashes, j.crashes) as crashes,
                   coalesce(b.error, j.last_error) as last_error,
                   case when b.entry is null then j.errors else {schema}.noted(j.errors, b.entry) end as errors,

@@ -136,8 +136,9 @@ $fn$;
 -- step_undone: a follow-up has taken back a step of the job that it follows. Internal; its run calls this in a
 -- step_transaction, which checks the token.
 --
--- The job forgets that step and all later ones, so a retry begins there. Steps of that name get new keys, because a
--- provider would answer the old key with what was undone.
+-- The job forgets that step, and each one that began after the handler had its outcome: only these can depend on it. So
+-- a retry runs them again. It is not stored when a step was cancelled, nor when release 0.2.0 saw one, so there its start
+-- counts. Steps of that name get new keys, because a provider would answer the old key with what was undone.
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
@@ -157,7 +158,8 @@ begin
     v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, p_follow_up));
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
-    perform {schema}.forget_from(p_id, s.place) from {schema}.step s where (s.job_id, s.name, s.number) = (p_id, p_name, p_number);
+    perform {schema}.forget_from(p_id, s.place, case when s.origin is null or s.seen = 0 then s.place else s.seen end)
+       from {schema}.step s where (s.job_id, s.name, s.number) = (p_id, p_name, p_number);
     return true;
 end
 $fn$;
