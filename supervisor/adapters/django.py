@@ -154,6 +154,13 @@ def _connected_like(conn: Any) -> Any:
     return None
 
 
+def in_a_transaction(send: Callable[..., Any], *statement: Any) -> Any:
+    """A wrapper of statements. It lets the driver begin a transaction for each, so that its `read_only` applies."""
+    driver = statement[-1]["connection"].connection
+    with driver.transaction() if driver.autocommit else nullcontext():
+        return send(*statement)
+
+
 class OtherThreads:
     """Keeps other threads and forks from writing by the ORM: Django gives each a connection of its own, which commits.
 

@@ -19,13 +19,14 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from supervisor import adapters
+from supervisor.db.connections.link import refuse_writes
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
@@ -160,14 +161,27 @@ def read_only(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[objec
 
     In a Django project it is Django's own one, so that the ORM in handlers is in the same transaction.
     """
-    begin: Callable[[], AbstractContextManager[object]] = partial(conn.transaction, force_rollback=True)
+    begin: Callable[[], AbstractContextManager[object]] = partial(_undone, conn)
     if os.environ.get("DJANGO_SETTINGS_MODULE"):
         from supervisor.adapters import django
 
         if (wrapper := django.connected_like(conn)) is not None:
             conn, begin = wrapper, partial(django.undone, wrapper.alias)
-    adapters.of(conn).driver.execute("set default_transaction_read_only = on")
+            wrapper.execute_wrappers.append(django.in_a_transaction)
+    refuse_writes(adapters.of(conn).driver)
     return conn, begin
+
+
+@contextmanager
+def _undone(conn: Any) -> Iterator[None]:
+    conn.autocommit = False  # if a handler ends the transaction, the driver begins a read-only one
+    try:
+        with conn.transaction(force_rollback=True):
+            yield
+    finally:
+        if not conn.closed:
+            conn.rollback()
+            conn.autocommit = True
 
 
 def _limit(handler: Handler[...] | None) -> float:

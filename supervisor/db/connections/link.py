@@ -14,6 +14,7 @@ Always true:
   the role's default must be READ COMMITTED. If it is not, a statement there raises an error that says so.
 * If a server stops accepting writes, because it is a standby or set to read-only, the service looks for another one. It
   never overrides that setting.
+* Behind a pooler nothing is left in a session: no setting, no lock, no prepared statement.
 * A connection that had a connection error is not used again.
 * An error tells whether the server may have done the work: DatabaseUnavailable.unsure is true if the statement had been
   sent.
@@ -85,6 +86,9 @@ select %(direct)s or pg_backend_pid() = %(pid)s::int,
        (select count(set_config(s.name, s.value, false))
           from unnest(%(forms)s::text[], %(as)s::text[]) as s (name, value)
          where current_setting(s.name) not like s.value || '%%')
+"""
+_READ_ONLY: Final = """
+select set_config('default_transaction_read_only', 'on', false) where %(direct)s or pg_backend_pid() = %(pid)s::int
 """
 _HANDLER_LIMITS: Final = {**_LIMITS, "statement_timeout": "0"}
 KNOWN_LIMITS: Final = (
@@ -228,6 +232,18 @@ def _settings(conn: AsyncConnection | Connection, statement_timeout: str, *, own
 def _see_pooler(conn: AsyncConnection | Connection, row: tuple[Any, ...] | None) -> None:
     if row is None or not row[0]:
         conn.prepare_threshold = None
+
+
+def is_pooled(conn: AsyncConnection | Connection) -> bool:
+    """Whether other clients may get the session of *conn*, which was set up here. Then nothing may be left in it."""
+    return conn.prepare_threshold is None
+
+
+def refuse_writes(conn: Connection) -> None:
+    """Make the transactions that the driver begins on *conn* read-only, and all others too unless it is pooled."""
+    conn.read_only = True
+    own = {"direct": direct_hosts.has(conn.info.host, conn.info.port), "pid": conn.info.backend_pid}
+    conn.execute(_READ_ONLY, own, prepare=False)
 
 
 async def check_writable(conn: AsyncConnection) -> None:

@@ -19,14 +19,14 @@ import asyncio
 import contextlib
 import secrets
 import time
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, NoReturn
 
 import psycopg
 from psycopg import AsyncConnection, sql
 from psycopg.rows import tuple_row
 
-from supervisor.db.connections.link import answered, check_writable, connect, first_line, service_conninfo
+from supervisor.db.connections.link import answered, check_writable, connect, first_line, is_pooled, service_conninfo
 from supervisor.db.schema.naming import identity_async
 from supervisor.db.statements import channel
 from supervisor.errors import DatabaseUnavailable
@@ -58,6 +58,18 @@ async def unlisten(conn: AsyncConnection, name: str, session: int) -> None:
         if await _sent(conn, words) == session:
             return
         await asyncio.sleep(0.02)
+
+
+@contextlib.asynccontextmanager
+async def listening(conn: AsyncConnection, name: str, patience_s: float) -> AsyncIterator[None]:
+    """Listen on the channel *name* during the block. The caller closes *conn* afterwards."""
+    session = await answered(conn, listen(conn, name), patience_s)
+    try:
+        yield
+    finally:
+        if is_pooled(conn) and not conn.closed:
+            with contextlib.suppress(psycopg.Error, TimeoutError):  # it is lost, and the block's own end says more
+                await answered(conn, unlisten(conn, name, session), patience_s)
 
 
 async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
@@ -145,17 +157,19 @@ class Listener:
 
     async def _listen(self, conn: AsyncConnection) -> None:
         nonce = f"self-test {secrets.token_hex(8)}"
-        session = await answered(conn, listen(conn, self._channel), PROBE_TIMEOUT_S)
-        async with await self._connect(self._queue_at) as other:
-            if self._has_own_address:
-                self.elsewhere = await leads_elsewhere(conn, other, self._schema)
-            await answered(other, other.execute("select pg_notify(%s, %s)", (self._channel, nonce)), PROBE_TIMEOUT_S)
-        if self.elsewhere or not await self._hear(conn, nonce):
+        async with listening(conn, self._channel, PROBE_TIMEOUT_S):
+            async with await self._connect(self._queue_at) as other:
+                if self._has_own_address:
+                    self.elsewhere = await leads_elsewhere(conn, other, self._schema)
+                sent = other.execute("select pg_notify(%s, %s)", (self._channel, nonce))
+                await answered(other, sent, PROBE_TIMEOUT_S)
+            if not self.elsewhere and await self._hear(conn, nonce):
+                await self._serve(conn)
             self._on_deaf()
-            await answered(conn, unlisten(conn, self._channel, session), PROBE_TIMEOUT_S)
-            # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.
-            await asyncio.sleep(60)
-            return
+        # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.
+        await asyncio.sleep(60)
+
+    async def _serve(self, conn: AsyncConnection) -> NoReturn:
         self.listening = True
         # The driver passes on notifications that arrive together with the answer to a probe.
         conn.add_notify_handler(lambda notice: self._deliver(notice.payload))

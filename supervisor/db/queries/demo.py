@@ -16,12 +16,12 @@ from typing import Any, Final, LiteralString
 from psycopg import Connection, sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from supervisor.db.connections.link import connect, connect_sync, service_conninfo
+from supervisor.db.connections.link import connect, connect_sync, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries.operator import refusals
 from supervisor.db.schema.citus import removal
 from supervisor.db.schema.migrate import migrate
-from supervisor.errors import SupervisorError
+from supervisor.errors import SettingsInvalid, SupervisorError
 
 SCHEMA: Final = "supervisor_demo"
 _NAME: Final = sql.Identifier(SCHEMA)
@@ -156,6 +156,7 @@ def lab_database(conninfo: str) -> Iterator[LabDatabase]:
     Raises:
         SchemaTaken: Another demo uses the schema, or a schema of this name was not made by a demo.
         DatabaseUnavailable: The database cannot be reached.
+        SettingsInvalid: The address leads through a pooler.
         StatementRefused: The server refused a statement.
     """
     with (
@@ -174,6 +175,9 @@ def lab_database(conninfo: str) -> Iterator[LabDatabase]:
 
 
 def _claim(conn: Connection) -> None:
+    if is_pooled(conn):
+        remedy = "give the server's own address, or name a pooler in session mode in SUPERVISOR_DIRECT_HOSTS"
+        raise SettingsInvalid([f"the address leads through a pooler, which would keep the demo's lock: {remedy}"])
     row = conn.execute("select pg_try_advisory_lock(hashtextextended('pg-supervisor demo', 0))").fetchone()
     if not row or not row[0]:
         raise SchemaTaken("another `supervisor demo` runs in this database: wait for it, or use another database")

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from psycopg import AsyncConnection, errors, sql
 
-from supervisor.db.connections.link import connect, service_conninfo
+from supervisor.db.connections.link import connect, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.fetch import rows
 from supervisor.db.queries.database_health import OURS, IndexFigures, indexes
@@ -121,7 +121,7 @@ async def opened(
         connect_timeout_s=connect_timeout_s,
     )
     try:
-        if conn.prepare_threshold is None:
+        if is_pooled(conn):
             raise Pooled
         [[leads]] = await rows(conn, schema, "rebuild_lead")
         if leads:

@@ -24,12 +24,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import psycopg
-from psycopg import AsyncConnection, AsyncCursor, Notify, sql
+from psycopg import AsyncConnection, AsyncCursor, Notify
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
 from supervisor.db.arrays import numbers
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
+from supervisor.db.connections.listener import listening
 from supervisor.db.sending import ask
 from supervisor.db.statements import channel, statement
 from supervisor.errors import (
@@ -127,10 +128,6 @@ async def _ask(conn: AsyncConnection, schema: str, waiter: str, ids: Sequence[in
 
 def _forget(schema: str, waiter: str, ids: Sequence[int]) -> tuple[bytes, dict[str, object]]:
     return statement("forget_awaited", schema), {"waiter": waiter, "ids": numbers(ids)}
-
-
-def _listen(waiter: str) -> sql.Composed:
-    return sql.SQL("listen {}").format(sql.Identifier(waiter))
 
 
 class _Pace:
@@ -246,10 +243,10 @@ class Listening(ABC):
         failures = 0
         while True:
             try:
-                async with await connect(
+                conn = await connect(
                     self._conninfo, statement_timeout_s=PATIENCE_S, connect_timeout_s=self._connect_timeout_s
-                ) as conn:
-                    await answered(conn, conn.execute(_listen(self._waiter), prepare=False), PATIENCE_S)
+                )
+                async with conn, listening(conn, self._waiter, PATIENCE_S):
                     conn.add_notify_handler(self._notified)
                     self._trouble, failures = None, 0
                     await self._serve(conn)

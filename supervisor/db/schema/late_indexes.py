@@ -17,6 +17,7 @@ from psycopg import sql
 from psycopg.rows import tuple_row
 
 from supervisor.db import statements
+from supervisor.db.connections.link import is_pooled
 
 SMALL_BYTES = 16 * 2**20
 """Reading a table of this size holds up claims no longer than a migration's wait for a lock does."""
@@ -55,10 +56,14 @@ def in_transaction(migration: str) -> str:
     return _LATE.sub(if_small, migration)
 
 
+def wanted() -> list[LateIndex]:
+    """All such indexes."""
+    return [LateIndex(*one) for _, text in statements.scripts("schema/migrations") for one in _LATE.findall(text)]
+
+
 def missing(conn: psycopg.Connection, schema: str) -> list[LateIndex]:
     """The indexes that are still to be built."""
-    wanted = [LateIndex(*one) for _, text in statements.scripts("schema/migrations") for one in _LATE.findall(text)]
-    return [index for index in wanted if not _valid(conn, schema, index.name)]
+    return [index for index in wanted() if not _valid(conn, schema, index.name)]
 
 
 def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: float, blocking_s: float) -> None:
@@ -66,7 +71,8 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
 
     Args:
         conn: In autocommit.
-        wait_s: The longest wait for an older transaction. Nothing waits behind it.
+        wait_s: The longest wait for an older transaction. Nothing waits behind it. Behind a pooler there is no limit:
+            only a session can have one for such a build, and other clients would get it.
         blocking_s: The longest wait for a lock that acknowledgements wait behind.
     """
 
@@ -74,7 +80,8 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
         cur = conn.cursor(row_factory=tuple_row).execute(statements.render(text, schema).encode())
         return cur.fetchall() if cur.description else []
 
-    run(f"set lock_timeout = {int(wait_s * 1000)}")
+    if not is_pooled(conn):
+        run(f"set lock_timeout = {int(wait_s * 1000)}")
     try:
         # PostgreSQL cannot build concurrently on a partitioned table. But it adopts the indexes of the partitions.
         for _, table in run(_PARTS.format(table=index.table)):
@@ -83,10 +90,11 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
                 run(f"drop index concurrently if exists {{schema}}.{_quoted(name)}")
                 run(f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.how}")
         if not _valid(conn, schema, index.name):
-            run(f"set lock_timeout = {int(blocking_s * 1000)}")
-            run(f"create index {index.name} on {{schema}}.{index.table} {index.how}")
+            with conn.transaction():
+                run(f"set local lock_timeout = {int(blocking_s * 1000)}")
+                run(f"create index {index.name} on {{schema}}.{index.table} {index.how}")
     finally:
-        if not conn.broken:
+        if not conn.broken and not is_pooled(conn):
             run("reset lock_timeout")
 
 

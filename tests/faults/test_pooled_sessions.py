@@ -1,0 +1,112 @@
+"""Behind a pooler in transaction mode, no command and no process leaves anything in a session that others get next."""
+
+import asyncio
+import re
+from contextlib import ExitStack
+
+import psycopg
+import pytest
+
+from supervisor import Results, enqueue
+from supervisor.db.queries.demo import lab_database
+from supervisor.db.schema import late_indexes
+from supervisor.db.schema.migrate import migrate
+from supervisor.errors import SettingsInvalid
+from tests.e2e.test_cli import Cli
+from tests.support.pgbouncer import PgBouncer
+from tests.support.service import ROOT
+
+POOL = 6
+HANDLERS = "tests.faults.ending_handlers"
+# PgBouncer itself keeps the five settings for each client. The other two end with a transaction.
+LEFT = """
+select 'set ' || name from pg_settings where source = 'session'
+   and name not in ('application_name', 'client_encoding', 'DateStyle', 'standard_conforming_strings', 'TimeZone')
+   and name not in ('transaction_isolation', 'transaction_read_only')
+union all select 'lock ' || objid from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()
+union all select 'listen ' || pg_listening_channels()
+union all select 'prepare ' || statement from pg_prepared_statements
+union all select 'cursor ' || name from pg_cursors where is_holdable
+union all select 'table ' || relname from pg_class where relnamespace = pg_my_temp_schema()
+"""
+FOR_A_SESSION = re.compile(
+    r"""set_config\([^\n]*, false\)|advisory_lock(_shared)?\("""
+    r"""|(execute|run|Statement|send_query_params)\(\s*[fb]?"set """
+    r"(?!local |transaction |constraints )"
+)
+
+
+def left_behind(pooled):
+    """What the sessions of the pool have. Each open transaction takes another one."""
+    with ExitStack() as stack:
+        conns = [stack.enter_context(psycopg.connect(pooled, prepare_threshold=None)) for _ in range(POOL)]
+        return [what for conn in conns for (what,) in conn.execute(LEFT)]
+
+
+@pytest.fixture
+def pooled(db):
+    with PgBouncer(db.server, pool=POOL) as pooler:
+        yield pooler.conninfo(db.name)
+
+
+def test_a_service_and_the_commands_leave_nothing(db, pooled, service, tmp_path):
+    dead = enqueue(db.connect(), "end.work", {"act": "gives up"}).id
+    waits = enqueue(db.connect(), "end.work", {"act": "waits"}).id
+    db.execute("create table followed (id bigint, reason text, steps int, unfinished text[])")
+    running = service(handlers=HANDLERS, processes=1, env={"SUPERVISOR_DATABASE_URL": pooled})
+    db.wait_for("select count(*) from followed", 1, 60)
+    assert running.stop() == 0
+    assert left_behind(pooled) == []
+    cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=pooled, SUPERVISOR_HANDLERS=HANDLERS)
+    for words, said in (
+        ("check", "all would go on"),
+        (f"jobs retry {dead} --rehearse 1", "Cancel"),
+        ('try end.work {"act":"well"}', "done"),
+        ("doctor", "pooler"),
+        ("status", "default"),
+        (f"jobs show {waits}", "never"),
+        ("migrate", "supervisor"),
+    ):
+        ran = cli(*words.split())
+        assert (said in ran.out + ran.err, left_behind(pooled)) == (True, []), ran
+
+
+def test_waiting_for_results_leaves_nothing(db, pooled):
+    job_id = enqueue(db.connect(), "never").id
+
+    async def wait():
+        async with Results(pooled) as results:
+            waiting = asyncio.create_task(results.of(job_id))
+            await asyncio.to_thread(db.wait_for, "select count(*) from supervisor.awaited", 1)
+            waiting.cancel()
+
+    asyncio.run(wait())
+    assert left_behind(pooled) == []
+
+
+def test_building_an_index_sets_no_limit_for_other_clients(db, pooled, monkeypatch):
+    db.execute(f"drop index supervisor.{late_indexes.wanted()[0].name}")
+    seen, valid = [], late_indexes._valid
+
+    def looking(conn, schema, name):
+        if conn.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+            seen.extend(conn.execute(LEFT))
+        return valid(conn, schema, name)
+
+    monkeypatch.setattr(late_indexes, "_valid", looking)
+    migrate(pooled)
+    assert (late_indexes.missing(db.connect(), db.schema), seen, left_behind(pooled)) == ([], [], [])
+
+
+def test_the_demo_refuses_a_pooler(pooled):
+    with pytest.raises(SettingsInvalid, match="leads through a pooler"), lab_database(pooled):
+        pass
+    assert left_behind(pooled) == []
+
+
+def test_only_modules_that_look_for_a_pooler_change_a_session():
+    files = [path for pattern in ("*.py", "*.sql") for path in (ROOT / "supervisor").rglob(pattern)]
+    assert {path.name for path in files if FOR_A_SESSION.search(path.read_text())} == {
+        "link.py", "late_indexes.py", "demo.py", "reindex.sql",
+        "service_connection.py",  # the encoding, which a pooler keeps for each client
+    }  # fmt: skip
