@@ -30,7 +30,7 @@ _AT_ONCE: Final = 32
 def queues() -> list[str]:
     """One alias for each queue of the project, the usual one first.
 
-    Unless the router gives each tenant a database, only queues count that a service has run.
+    Unless the router gives each tenant a database, only queues count that a service has run, or that have jobs.
     """
     usual = queue_alias()
     others = [alias for alias in connections if alias != usual and belongs(alias)]
@@ -44,15 +44,20 @@ def queues() -> list[str]:
     found: dict[object, str] = {}
     for alias in [usual, *sorted(others, key=is_named_so, reverse=True)]:
         one = answers[alias]
-        if alias == usual or (tenants if one is None else not one.standby and (tenants or one.served)):
+        if alias == usual or (tenants if one is None else not one.standby and (tenants or one.in_use)):
             found.setdefault(_database(alias) if one is None else one.identity.place, alias)
     return list(found.values())
+
+
+def are_same(alias: str, other: str) -> bool:
+    """Whether DATABASES shows that the two aliases are one database."""
+    return _database(alias) == _database(other)
 
 
 def sharing_by_settings(alias: str) -> str | None:
     """Why *alias* cannot have a worker of its own, if DATABASES alone shows that."""
     for other in connections:
-        if _database(other) == _database(alias) and _path(other) != _path(alias) and belongs(other):
+        if are_same(other, alias) and _path(other) != _path(alias) and belongs(other):
             return _problem(alias, other)
     return None
 

@@ -28,9 +28,9 @@ class SupervisorConfig(AppConfig):
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush` and request."""
         from supervisor.django.checks import check_queue, check_schema
-        from supervisor.django.database import note_request
         from supervisor.django.flushing import extend_flush
         from supervisor.django.schema import after_migrate
+        from supervisor.django.surrounding import note_request
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)

@@ -30,7 +30,6 @@ from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
-from supervisor.django.database import enqueue_alias
 from supervisor.django.declaration import FOR_JOBS, Task, options_of
 from supervisor.django.interface import (
     BaseTaskBackend,
@@ -41,6 +40,7 @@ from supervisor.django.interface import (
 )
 from supervisor.django.interface import Task as AnyTask
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
+from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
@@ -74,8 +74,9 @@ class Backend(BaseTaskBackend):
         If another job holds its unique key, the result is that of the other job.
 
         In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS, and one of
-        another database before that of the default one. Among equals, the task goes where it would go without a
-        transaction. If that is none of them, it is refused.
+        another database before that of the default one. Among equals, however they are nested,
+        the task goes where it would go without a transaction. If that is none of them, it is refused. A replica takes
+        no task, and one that is enqueued in `on_commit` goes to the database that has committed.
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:

@@ -9,10 +9,11 @@ from contextvars import ContextVar
 
 import pytest
 from django.apps import apps
+from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError, call_command
 from django.core.signals import request_finished, request_started
 from django.db import connections, transaction
-from django.test import override_settings
+from django.test import TestCase, override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor import Ended, handler
@@ -207,6 +208,67 @@ def test_the_transactions_of_a_request_choose_no_database(queues, monkeypatch):
         request_finished.send(None)
 
 
+def in_request(view):
+    """Call *view* as Django's handler does."""
+    request_started.send(None)
+    try:
+        BaseHandler().make_view_atomic(view)()
+    finally:
+        request_finished.send(None)
+
+
+@pytest.mark.parametrize("atomic", [(), ("default", "two"), ("default", "two", "three"), ("two", "three")])
+@pytest.mark.parametrize("using", ["default", "two", "three"])
+def test_a_task_of_on_commit_goes_to_the_database_that_has_committed(queues, monkeypatch, atomic, using):
+    for alias, db in queues.items():
+        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", alias in atomic)
+        serve(db)
+
+    def view():
+        with transaction.atomic(using=using):
+            transaction.on_commit(lambda: add.enqueue(1), using=using)
+
+    with routed(OfTenant):
+        in_request(view)
+        assert with_jobs(queues) == [using]
+        with transaction.atomic(using=using), TestCase.captureOnCommitCallbacks(using=using, execute=True):
+            view()
+    assert queues[using].statuses() == {"queued": 3}
+
+
+@pytest.mark.parametrize("replica", ["read only", "same database"])
+def test_a_replica_takes_no_task(queues, site, monkeypatch, replica):
+    for db in queues.values():
+        serve(db)
+    two = connections["two"].settings_dict
+    if replica == "read only":
+        two["OPTIONS"] = {"options": "-c default_transaction_read_only=on"}
+    else:
+        two["NAME"] = site.settings_dict["NAME"]
+    with transaction.atomic():
+        enqueue_in("two")
+        transaction.set_rollback(True)
+    assert with_jobs(queues) == []
+    enqueue_in("two")
+    two["ATOMIC_REQUESTS"] = True
+    in_request(lambda: transaction.on_commit(lambda: add.enqueue(1), using="two"))
+    assert (with_jobs(queues), queues["default"].statuses()) == (["default"], {"queued": 2})
+
+
+class AuthInTwo:
+    def db_for_write(self, model, **_):
+        return "two" if model._meta.app_label == "auth" else None
+
+
+def test_a_database_for_some_apps_takes_no_task_before_a_service_has_run_it(queues):
+    with routed(AuthInTwo):
+        with pytest.warns(RuntimeWarning, match="no service has ever run the queue of 'two'"):
+            enqueue_in("two")
+        assert with_jobs(queues) == ["default"]
+        serve(queues["two"])
+        assert enqueue_in("two").id.startswith("two:")
+
+
 def test_no_id_gives_the_result_of_another_tenant(queues):
     with routed(OfTenant):
         enqueue_in("three")
@@ -258,6 +320,10 @@ def test_any_alias_can_have_a_queue(queues, commands, alias):
 def test_status_and_check_cover_each_queue(queues, commands, capfd):
     call_command("supervisor", "status")
     assert "== database" not in capfd.readouterr().out  # the other queues are not in use
+    enqueue_in("two")
+    call_command("supervisor", "status")
+    assert "== database two" in capfd.readouterr().out
+    queues["two"].execute("delete from supervisor.job")
     serve(queues["two"])
     call_command("supervisor", "status")
     assert "== database two" in capfd.readouterr().out

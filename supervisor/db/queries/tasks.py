@@ -9,6 +9,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.sending import ask, send
+from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.runtime.encryption import key_of, open_
 
 if TYPE_CHECKING:
@@ -34,6 +35,11 @@ def may_read(schema: str) -> Operation[bool]:
     """Whether the caller's role has the right to read jobs. A role that may only enqueue does not."""
     [row] = yield from send(schema, "select has_table_privilege({schema_literal} || '.jobs', 'select')")
     return bool(row[0])
+
+
+def is_read_only() -> Operation[bool]:
+    """Whether the connection cannot write now, as on a standby."""
+    return bool((yield from send(DEFAULT_SCHEMA, "select current_setting('transaction_read_only') = 'on'"))[0][0])
 
 
 def was_served(schema: str) -> Operation[bool | None]:

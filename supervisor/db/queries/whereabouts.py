@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import psycopg
@@ -15,6 +16,7 @@ _QUESTION: Final = """
         select from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid = p.pronamespace
          where n.nspname = {schema_literal} and p.proname = 'was_served'
            and has_schema_privilege(n.oid, 'usage') and has_function_privilege(p.oid, 'execute'))"""
+_ANY_JOB: Final = "select 1 from {schema}.job limit 1"
 
 
 class Whereabouts(NamedTuple):
@@ -22,22 +24,24 @@ class Whereabouts(NamedTuple):
 
     Attributes:
         schemas: Those of its search_path.
-        served: Whether a service has ever run a queue there that this role may use.
+        in_use: Whether it has a queue that this role may use, and that has jobs or has been run by a service.
     """
 
     identity: naming.DatabaseIdentity
     schemas: list[str]
     standby: bool
-    served: bool
+    in_use: bool
 
 
 def whereabouts(address: str, schema: str) -> Whereabouts | None:
     """Ask the database at *address*. None if it does not answer."""
     try:
         with psycopg.connect(address, autocommit=True, connect_timeout=_PATIENCE_S) as conn:
-            [(schemas, standby, served)] = conn.execute(statements.render(_QUESTION, schema).encode()).fetchall()
-            if served:
-                [(served,)] = conn.execute(statements.render("select {schema}.was_served()", schema).encode())
-            return Whereabouts(naming.identity(conn, schema), schemas, standby, served)
+            [(schemas, standby, in_use)] = conn.execute(statements.render(_QUESTION, schema).encode()).fetchall()
+            if in_use:
+                [(in_use,)] = conn.execute(statements.render("select {schema}.was_served()", schema).encode())
+                with suppress(psycopg.errors.InsufficientPrivilege):  # such a role could not show these jobs either
+                    in_use = in_use or bool(conn.execute(statements.render(_ANY_JOB, schema).encode()).fetchall())
+            return Whereabouts(naming.identity(conn, schema), schemas, standby, in_use)
     except psycopg.OperationalError:
         return None
