@@ -388,7 +388,7 @@ def _frames(trace: TracebackType | None) -> str:
 
 def _written(trace: TracebackType | None) -> str:
     """Write the innermost frames. If they do not fit, the outermost are dropped first."""
-    frames = traceback.format_tb(trace, limit=-_MAX_FRAMES)
+    frames = [mask(frame) for frame in traceback.format_tb(trace, limit=-_MAX_FRAMES)]
     # Half of the space is for the message. A frame's source line can be long.
     while len(frames) > 1 and sum(map(len, frames)) > MAX_ERROR_BYTES // 2:
         frames.pop(0)

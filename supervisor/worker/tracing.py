@@ -40,6 +40,7 @@ from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, add_source, get_logger
 from supervisor.runtime.package import extra_command
+from supervisor.runtime.secrets import mask
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 from supervisor.worker.run import Run
@@ -329,7 +330,7 @@ def _add_error(span: Span, error: BaseException) -> str:
     """Add *error* to *span* without its message, because that may quote the payload. Return the name of its type."""
     name = tracing.name_of(error)
     frames = traceback.format_tb(error.__traceback__, limit=-_MAX_FRAMES)
-    span.add_event("exception", {"exception.type": name, "exception.stacktrace": "".join(frames)})
+    span.add_event("exception", {"exception.type": name, "exception.stacktrace": mask("".join(frames))})
     return name
 
 

@@ -173,3 +173,10 @@ def test_each_error_has_its_own_message_and_frames_however_often_a_place_has_fai
         text = Outcome.failed(raised.value).error or ""
         assert text.partition("\n")[0].endswith(str(raised.value))
         assert text.endswith("".join(traceback.format_tb(raised.tb)).rstrip())
+
+
+def test_a_password_in_a_line_of_the_traceback_is_hidden() -> None:
+    with pytest.raises(ValueError) as raised:
+        int("postgresql://app:hunter2@db.example/app")
+    error = Outcome.from_exception(raised.value).error
+    assert ('int("postgresql://app:***@db.example' in error, "hunter2" in error) == (True, False)
