@@ -67,8 +67,8 @@ _OF_DATABASE: Final = (
     ),
     (
         "workers_wanted",
-        "How many workers the queue needs so that its due jobs wait no longer than SUPERVISOR_TARGET_AGE_S. Missing "
-        "without this setting.",
+        "How many workers the queue needs for its running jobs, and so that its due jobs wait no longer than "
+        "SUPERVISOR_TARGET_AGE_S. Missing without this setting.",
         ("queue",),
     ),
     ("queue_paused", "1 while the queue is paused: nothing is claimed from it.", ("queue",)),

@@ -143,6 +143,12 @@ def test_no_more_workers_are_wanted_than_the_limits_of_a_queue_can_use(
     assert of_wanted(recent, [limits], depths, slots=10, target_s=10.0)["workers_wanted"]["mail",] == workers
 
 
+def test_workers_are_wanted_for_long_jobs_of_which_none_has_ended_yet() -> None:
+    depths = Depths((Depth("mail", running=12),), limit=10_000, lanes=1)
+    wanted = of_wanted(Recent([], [], seen_s=60.0), [], depths, slots=10, target_s=10.0)
+    assert wanted["workers_wanted"]["mail",] == 2
+
+
 def test_queues_that_nobody_named_are_added_up_and_of_ages_the_greatest_counts() -> None:
     depths = Depths(
         (

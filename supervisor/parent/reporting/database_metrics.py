@@ -110,7 +110,8 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
     """Return how many workers each queue needs, so that its jobs start within the target.
 
     They must do what is due in half of that time, so that more of them come before the target is missed. They must also
-    do as much as the workers have done lately. More than a queue's `max_running` or its rate can use are not wanted.
+    do as much as the workers have done lately, and keep the jobs that run now. Beyond that, no more are wanted than a
+    queue's `max_running` or its rate can use.
 
     Args:
         slots: How many jobs a worker runs at a time.
@@ -122,6 +123,7 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
         count, took_s = runs.get(one.queue, (0, 0.0))
         runs[one.queue] = count + one.runs, took_s + one.took_s
     due = {depth.queue: depth.due for depth in depths.queues}
+    running = {depth.queue: depth.running or 0 for depth in depths.queues}
     wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
     for name in {*runs, *due} - paused:
         count, took_s = runs.get(name, (0, 0.0))
@@ -131,6 +133,7 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
             busy = min(busy, limit.max_running or math.inf)
             if limit.rate_limit and limit.rate_period_s and count:
                 busy = min(busy, limit.rate_limit / limit.rate_period_s * took_s / count)
+        busy = max(busy, running.get(name, 0))
         queue = bounded_label("queue", name)
         wanted[queue,] = wanted.get((queue,), 0.0) + max(math.ceil(busy / slots), min(waiting, 1))
     return {"workers_wanted": wanted}
