@@ -170,6 +170,7 @@ class ToolRunner:
 
         offered = READS + CHANGES if role is ToolAccess.OPERATOR else READS
         self.tools = {tool.name: tool for tool in tools(app, offered)}
+        self._role = role
         self._environment = environment
         self._plans = plans
         self._program = _program()
@@ -199,6 +200,8 @@ class ToolRunner:
         extra = ["--dry-run"] if is_dry else ["--yes"] if tool.has_yes else []
         extra += [f"--by={_assistant()}"] if tool.has_by else []
         extra += [f"--plan={self._plans / code}"] if tool.has_plan else []
+        if tool.command == "doctor":  # its own default is a worker's rights; a role that the call names comes later
+            extra.append(f"--role={self._role.value}")
         at = len(tool.command.split())
         try:
             ran = await self._run([*words[:at], *extra, *words[at:]])

@@ -74,6 +74,11 @@ async def test_a_reader_finds_the_cause_of_an_incident(
         found = await ask(client, "status")
         assert [one["name"] for one in found["supervisors"]] == ["shop"]
         assert {one["check"] for one in (await ask(client, "doctor", role="reader"))["findings"]} >= {"schema"}
+        rights = [
+            [one["what"] for one in (await ask(client, "doctor", **given))["findings"] if one["check"] == "rights"]
+            for given in ({}, {"role": "reader"}, {"role": "worker"})
+        ]
+        assert rights[0] == rights[1] != rights[2]
         failures = (await ask(client, "jobs_failures"))["failures"]
         assert {one["dead"] for one in failures} == {1, 300}
         assert (await ask(client, "jobs_show", job_id=job))["payload"] == {"times": 9}
