@@ -283,3 +283,18 @@ def test_a_further_session_of_flask_in_the_block_may_only_read(db: Database) -> 
     with app.app_context():
         orm.engine.dispose()
     assert (errors, db.rows(NOTES)) == ([None, None, True, True, True], [])
+
+
+@handler("session.twice")
+def two_transactions(job: Job) -> None:
+    for _ in range(2):
+        with job.transaction() as conn:
+            conn.execute(INSERT)
+
+
+def test_a_second_transaction_of_a_job_is_refused_with_the_cause(db: Database) -> None:
+    with psycopg.connect(db.conninfo) as conn:
+        two_transactions.enqueue(conn)
+        [ran] = drain(conn)
+        assert (ran.status, conn.execute("select count(*) from effects").fetchone()) == ("done", (1,))
+        assert "was ended by an earlier transaction" in str(ran.exception)
