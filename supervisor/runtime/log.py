@@ -275,19 +275,21 @@ class _Sink:
 
 class _StandardLibrary(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
+        fields: dict[str, Any] = {"event": record.msg, "level": record.levelname.lower(), "logger": record.name}
         try:
-            fields: dict[str, Any] = {"event": record.getMessage(), "level": record.levelname.lower()}
-            fields["logger"] = record.name
-            if record.exc_info:
-                fields["exc_info"] = record.exc_info
-            if not _STANDARD.issuperset(vars(record)):
-                for key, value in vars(record).items():  # the fields of `extra=`
-                    if key not in _STANDARD:
-                        fields.setdefault(key, value)
-            if _lines is not None:
-                _lines.put(_render(fields))
-        except Exception:  # an argument's __str__ failed: lose this record, but do not fail the caller
-            self.format_failed = True
+            fields["event"] = record.getMessage()
+        except Exception as error:  # the caller must not fail over its log line
+            fields |= {"args": record.args, "not_formatted": type(error).__name__}
+        if record.exc_info:
+            fields["exc_info"] = record.exc_info
+        if record.stack_info:
+            fields["stack"] = record.stack_info
+        if not _STANDARD.issuperset(vars(record)):
+            for key, value in vars(record).items():  # the fields of `extra=`
+                if key not in _STANDARD:
+                    fields.setdefault(key, value)
+        if _lines is not None:
+            _lines.put(_render(fields))
 
 
 def _dropped_notice(lines: int) -> str:

@@ -90,7 +90,8 @@ def test_records_of_other_packages_take_the_same_way(pipe: Pipe) -> None:
     logging.getLogger("psycopg.pool").warning("connecting to %s failed", "postgresql://bob:hush@db/shop")
     logging.getLogger("psycopg.pool").info("not shown")
     logging.getLogger("x").warning("broken %d", "arguments")
-    [record] = pipe.records()
+    [record, broken] = pipe.records()
+    assert broken["event"] == "broken %d"
     assert record["event"] == "connecting to postgresql://bob:***@db/shop failed"
     assert record["logger"] == "psycopg.pool"
 
@@ -187,6 +188,15 @@ def test_values_that_cannot_be_written_do_not_raise(pipe: Pipe) -> None:
     assert first["too_long"] > 64_000
     assert "RuntimeError" in second["value"]
     assert len(second["long"]) < 9_000
+
+
+def test_a_call_whose_arguments_do_not_fit_its_text_still_gets_a_line(pipe: Pipe) -> None:
+    logging.getLogger().handlers.clear()
+    log.configure("json", stream=pipe.stream)
+    logging.getLogger("shop").error("order %d failed", "A-17", stack_info=True)
+    [line] = pipe.records()
+    assert (line["event"], line["not_formatted"], "A-17" in str(line["args"])) == ("order %d failed", "TypeError", True)
+    assert "test_log.py" in line["stack"]
 
 
 def test_a_reader_that_stops_costs_lines_and_never_time(pipe: Pipe) -> None:
