@@ -41,6 +41,7 @@ x-service: &service
 x-settings: &settings
   SUPERVISOR_DATABASE_URL_FILE: /run/secrets/database_url
   SUPERVISOR_LOG_FORMAT: json
+  SUPERVISOR_SCHEMA: ${SUPERVISOR_SCHEMA:-supervisor}
 
 services:
   secrets:
@@ -136,6 +137,8 @@ services:
       SUPERVISOR_DASHBOARD_HOST: 0.0.0.0
       SUPERVISOR_DASHBOARD_PORT: "9180"
       SUPERVISOR_DASHBOARD_TOKEN_FILE: /run/secrets/dashboard_token
+      # It gets no other line of .env, which may hold keys and the secrets of handlers.
+      SUPERVISOR_DASHBOARD_READ_ONLY: ${SUPERVISOR_DASHBOARD_READ_ONLY:-false}
     healthcheck:
       test: [CMD, python, -IS, /opt/supervisor/livez.py, "9180", /login]
       interval: 10s

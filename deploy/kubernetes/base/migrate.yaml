@@ -39,7 +39,7 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
-      restartPolicy: OnFailure
+      restartPolicy: Never
       containers:
         - name: migrate
           image: pg-supervisor

@@ -34,7 +34,7 @@ spec:
     {{- include "pg-supervisor.podMetadata" $it | nindent 4 }}
     spec:
       {{- include "pg-supervisor.pod" $it | nindent 6 }}
-      restartPolicy: OnFailure
+      restartPolicy: Never
       {{- if .Values.check.enabled }}
       {{- $check := merge (dict "own" (merge (dict "database" .Values.migration.database) .Values.check) "mountsOnly" true) (omit $it "own") }}
       initContainers:
