@@ -33,7 +33,7 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
 from supervisor.model.claims import SettledJob, Settlement, WorkAnswer
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
@@ -47,6 +47,7 @@ _MOST: Final = 500
 _MOST_TURNS: Final = 30
 _MOST_RESULT_CHARS: Final = 1_000_000
 _AGAIN_S: Final = 10.0
+_NOT_IN_ENCODING: Final = "22P05"
 _SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
@@ -371,6 +372,11 @@ class ResultWriter:
         if run.outcome is None or run.outcome.reason == "unstorable":
             self._other.remove(run)
             self._set_aside(run, f"{error.sqlstate}: {first_line(error)}")
+            return
+        if error.sqlstate == _NOT_IN_ENCODING and not (whole := run.outcome.error or "").isascii():
+            escaped = whole.encode("ascii", "backslashreplace")[:MAX_ERROR_BYTES].decode()
+            run.outcome = replace(run.outcome, error=escaped)
+            await self._settle(batch)
             return
         log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
         text = f"the database could not store the error of this attempt ({error.sqlstate})"

@@ -18,10 +18,10 @@ from tests.support.service import Service
 
 
 @pytest.fixture
-def ascii_db(server: Server) -> Iterator[Database]:
-    name = f"t_sql_ascii_{os.getpid()}"
+def ascii_db(server: Server, request: pytest.FixtureRequest) -> Iterator[Database]:
+    name, encoding = f"t_sql_ascii_{os.getpid()}", getattr(request, "param", "SQL_ASCII")
     with psycopg.connect(server.conninfo(), autocommit=True) as conn:
-        conn.execute(f"create database {name} template template0 encoding 'SQL_ASCII' locale 'C'".encode())
+        conn.execute(f"create database {name} template template0 encoding '{encoding}' locale 'C'".encode())
     found = Database(server, name)
     migrate(found.conninfo)
     found.execute(EFFECTS)
@@ -39,6 +39,15 @@ def test_a_sql_ascii_database_serves_like_any_other(ascii_db: Database) -> None:
         assert running.stop() == 0
     with psycopg.connect(ascii_db.conninfo, client_encoding="utf8") as conn:
         assert conn.execute("select job_id, note from effects").fetchall() == [(job.id, "grüße")]
+
+
+@pytest.mark.parametrize("ascii_db", ["LATIN1"], indirect=True)
+def test_an_error_with_a_character_that_the_database_lacks_is_stored_with_an_escape(ascii_db: Database) -> None:
+    with psycopg.connect(ascii_db.conninfo, autocommit=True) as conn:
+        enqueue(conn, "t.smile", max_attempts=1)
+    with Service(ascii_db, processes=1):
+        ascii_db.wait_for("select count(*)::int from supervisor.dead_letter", 1)
+    assert ascii_db.value("select last_error from supervisor.dead_letter").startswith("ValueError: no \\U0001f642")
 
 
 def test_a_job_with_a_byte_that_is_not_utf8_is_dead_alone(ascii_db: Database) -> None:

@@ -233,3 +233,8 @@ def leak(job: Job, mib: int = 1, seconds: float = 0.1) -> None:
     _leaked.append(bytearray(b"x") * (mib * 2**20))
     time.sleep(seconds)
     record(job, "done")
+
+
+@handler("t.smile")
+def smile() -> None:
+    raise ValueError("no \N{SLIGHTLY SMILING FACE}")
