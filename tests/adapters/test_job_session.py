@@ -298,3 +298,16 @@ def test_a_second_transaction_of_a_job_is_refused_with_the_cause(db: Database) -
         [ran] = drain(conn)
         assert (ran.status, conn.execute("select count(*) from effects").fetchone()) == ("done", (1,))
         assert "was ended by an earlier transaction" in str(ran.exception)
+
+
+@handler("session.raw")
+def with_raw_cursors(job: Job) -> None:
+    with job.transaction() as conn:
+        conn.cursor_factory = psycopg.RawCursor
+        conn.execute("select $1::int", [7])
+
+
+def test_a_drain_ends_a_job_whose_handler_has_chosen_another_class_of_cursors(db: Database) -> None:
+    with psycopg.connect(db.conninfo) as conn:
+        with_raw_cursors.enqueue(conn)
+        assert [(ran.status, ran.error) for ran in drain(conn)] == [("done", None)]
