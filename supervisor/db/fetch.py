@@ -9,7 +9,7 @@ a caller's connection (sending.py).
 
 from typing import Any, TypeAlias
 
-from psycopg import AsyncConnection, Connection
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.rows import tuple_row
 
 from supervisor.db.statements import statement
@@ -19,7 +19,7 @@ FetchedRow: TypeAlias = tuple[Any, ...]
 
 async def rows(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:
     """The rows of the statement *name*."""
-    async with conn.cursor(row_factory=tuple_row) as cur:
+    async with AsyncCursor(conn, row_factory=tuple_row) as cur:  # a handler may have set another class
         await cur.execute(statement(name, schema), parameters or None)
         return await cur.fetchall()
 
@@ -32,5 +32,5 @@ async def value(conn: AsyncConnection[Any], schema: str, name: str, /, **paramet
 
 def rows_sync(conn: Connection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:
     """The rows of the statement *name*, on a sync connection."""
-    with conn.cursor(row_factory=tuple_row) as cur:
+    with Cursor(conn, row_factory=tuple_row) as cur:
         return cur.execute(statement(name, schema), parameters or None).fetchall()

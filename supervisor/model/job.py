@@ -218,9 +218,9 @@ class Job:
         ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one.
 
         Only the end of the block ends the transaction. A commit or a rollback in it, also as SQL, raises
-        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. Temporary tables and cursors do not
-        reach later blocks, except behind a pooler. After `SET LOCAL ROLE`, reset the role before the block ends: its
-        last statement needs the worker's rights.
+        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. Temporary tables, cursors, and the
+        advisory locks that your statements take end with the block, except behind a pooler. After `SET LOCAL ROLE`,
+        reset the role before the block ends: its last statement needs the worker's rights, and READ COMMITTED.
 
         Raises:
             LeaseLost: at the end of the block, if this run no longer holds the job; everything is rolled back.

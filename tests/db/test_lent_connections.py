@@ -3,7 +3,7 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import psycopg
 import pytest
@@ -45,6 +45,35 @@ async def test_settings_and_the_role_end_with_the_loan(db: Database) -> None:
         await pools.close()
     assert seen[2:] == seen[:2]
     assert [row[4] for row in seen] == ["0"] * 4
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_so_do_the_advisory_locks_of_the_session(db: Database, fails: bool) -> None:
+    """After an error a handler cannot unlock, and a job on another connection would wait for ever."""
+    take = "select pg_advisory_lock(43); listen news" + "; select 1 / 0" * fails
+    held = "select count(*) from pg_locks l join pg_database d on d.oid = l.database where objid = 43 and datname = %s"
+    async with of_one(db) as pools:
+        with suppress(psycopg.DataError):
+            async with pools.connection() as lent:
+                await lent.execute(take.encode())
+        assert db.value(held, [db.name]) == 0
+        with suppress(psycopg.DataError), pools.sync_connection(math.inf, lambda _: None) as sync:
+            pid = sync.info.backend_pid
+            sync.add_notice_handler(print)
+            sync.execute(take.encode())
+        assert db.value(held, [db.name]) == 0
+        with pools.sync_connection(math.inf, lambda _: None) as sync:
+            assert sync.execute("select pg_listening_channels()").fetchall() == []
+            assert (sync.info.backend_pid, sync._notice_handlers) == (pid, [])
+
+
+async def test_a_temporary_table_may_have_other_columns_than_that_of_earlier_handlers(db: Database) -> None:
+    async with of_one(db) as pools:
+        for kind in ["int"] * 8 + ["text"]:
+            async with pools.connection() as lent:
+                await lent.execute(f"create temp table stage on commit drop as select '1'::{kind}".encode())
+                found = await (await lent.execute("select * from stage")).fetchall()
+    assert found == [("1",)]
 
 
 async def test_so_do_the_form_of_rows_and_the_class_of_cursors(db: Database) -> None:

@@ -6,7 +6,8 @@
 If another handler waits for the connection, the start of its loan may travel with the commit.
 
 Always true: a loan begins with the settings, the role, the adapters and the form of rows of a new connection, without
-temporary tables and cursors. Behind a pooler the session is not that of the connection, so what it has stays.
+temporary tables and cursors. If a statement of it names an advisory lock of the session, or LISTEN, these end with it.
+Behind a pooler the session is not that of the connection, so what it has stays.
 While the loan lasts, `commit()` and `rollback()` are refused, as in a transaction block of the driver, and so are
 these statements. Each handler gets an object of its own for the connection, which sends nothing after its loan.
 
@@ -15,6 +16,7 @@ Elsewhere: the pools (handler_pools.py); the last statements (worker/transaction
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Self
 
@@ -33,6 +35,8 @@ from supervisor.db.connections.service_connection import Prepared, hang_up, wait
 from supervisor.errors import DatabaseUnavailable
 
 _BEGIN: Final = "begin isolation level read committed; show transaction_read_only"
+_LET_GO: Final = b"select pg_advisory_unlock_all(); unlisten *"
+_OF_SESSION: Final = re.compile(r"advisory_lock|\blisten\s|(?P<temporary>\btemp(orary)?\s|\bpg_temp\.)", re.IGNORECASE)
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _FAILED: Final = pq.ExecStatus.FATAL_ERROR
 _IDLE: Final = pq.TransactionStatus.IDLE
@@ -42,8 +46,14 @@ _HOW_IT_ENDS: Final = "the end of its block commits, and an error or psycopg.Rol
 _log = logging.getLogger("psycopg")
 
 
-def _refuse_end(conn: Any, statement: Any, _: object) -> None:
-    if ends_transaction(text_of(statement, conn)):
+def _check(conn: "_Loans", statement: Any, _: object) -> None:
+    text = text_of(statement, conn)
+    for found in _OF_SESSION.finditer(text):
+        if found["temporary"]:  # a statement that was prepared for an earlier table of that name may not fit
+            conn.prepare_threshold = None
+        else:
+            conn.must_let_go = True
+    if ends_transaction(text):
         raise psycopg.ProgrammingError(
             f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
             f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
@@ -58,6 +68,8 @@ class _Loans:
     prepare_threshold: Any
     statement_checks: list[Check]
     _adapters: Any
+    _notice_handlers: list[Any]
+    _notify_handlers: list[Any]
     _on_loan = False
     _own = 0  # the id of the pool's object, from the first loan on
     _borrower = 0  # the id of the handler's object, while that may send
@@ -65,6 +77,8 @@ class _Loans:
     _threshold: int | None = None
     is_wanted: Callable[[], bool] = bool
     """Says whether another handler waits for this connection."""
+    must_let_go = False
+    """Whether the session may hold what would block others after the loan."""
     begun_ahead = False
     """Whether the transaction of the next loan is open. Then it must be lent at once, or closed."""
 
@@ -76,9 +90,10 @@ class _Loans:
 
     def _lend(self) -> Self:
         """Return the object for the handler. It shares all attributes with this one."""
-        self.statement_checks = [_refuse_end]
+        self.statement_checks = [_check]
         self._adapters = None  # the driver copies its global ones at the next use
         self.prepare_threshold = self._threshold
+        self._notice_handlers, self._notify_handlers = [], []
         self._on_loan, self.begun_ahead = True, False
         lent = object.__new__(type(self))
         lent.__dict__ = self.__dict__
@@ -125,7 +140,7 @@ class _Loans:
 
     def _in_one_text(self, last: bytes) -> PQGen[None]:
         # Behind a pooler, other clients must get the session between two transactions.
-        ahead = self._threshold is not None and self.is_wanted()
+        ahead = self._threshold is not None and not self.must_let_go and self.is_wanted()
         self.pgconn.send_query(b"%b; commit; %b" % (last, self._opening if ahead else b""))
         results = yield from execute(self.pgconn)
         self._raise_first(results[:2])
@@ -156,6 +171,18 @@ class _Loans:
             session.exit_pipeline_mode()
         finally:
             self._raise_first(results)  # it says why the server has closed the connection
+
+    def _has_to_let_go(self) -> bool:
+        asked, self.must_let_go = self.must_let_go, False
+        return asked and self._threshold is not None and self.is_reusable  # a pooler would choose another session
+
+    def _letting_go(self) -> PQGen[None]:
+        """Release the locks of the session. If that fails, the end of the session does it."""
+        try:
+            self.pgconn.send_query(_LET_GO)
+            self._raise_first((yield from execute(self.pgconn)))
+        except psycopg.Error:
+            self.pgconn.finish()
 
     def _raise_first(self, results: list[pq.abc.PGresult]) -> None:
         for result in results:
@@ -214,6 +241,14 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
 
     async def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has. A failed rollback is only logged: it would hide its cause."""
+        try:
+            await self._end(commit=commit)
+        finally:
+            if self._has_to_let_go():
+                async with self.lock:
+                    await wait_or_close(self, self._letting_go())
+
+    async def _end(self, *, commit: bool) -> None:
         if not self._needs_end():
             return
         if commit:
@@ -266,6 +301,14 @@ class LentConnection(_Loans, ServerConnection):
 
     def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
+        try:
+            self._end(commit=commit)
+        finally:
+            if self._has_to_let_go():
+                with self.lock:
+                    self.wait(self._letting_go())
+
+    def _end(self, *, commit: bool) -> None:
         if not self._needs_end():
             return
         if commit:
