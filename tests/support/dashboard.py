@@ -107,6 +107,7 @@ class Dashboard:
             self._process.wait()
             pytest.fail(f"the dashboard had not stopped 10 s after SIGTERM: {self.log()}")
         finally:
+            self._reader.join(10)  # it may not have read the last lines yet
             for stream in (self._process.stdout, self._process.stderr):
                 if stream is not None:
                     stream.close()
