@@ -61,9 +61,11 @@ def entries(**kinds: list[dict[str, Any]]) -> dict[str, str]:
 def ticks(db: Database, name: str) -> list[datetime]:
     """The tick of each job that an entry has added, in order, whether or not the job has run."""
     found = db.rows(
-        "select headers ->> 'tick' from supervisor.jobs where headers ->> 'schedule' = %s order by 1", [name]
+        "select headers ->> 'tick' from supervisor.jobs where headers ->> 'schedule' = %s"
+        " and not headers ? 'run_by' order by 1",
+        [name],
     )
-    return [datetime.fromisoformat(row[0]) for row in found if row[0]]
+    return [datetime.fromisoformat(row[0]) for row in found]
 
 
 def wait_ticks(db: Database, name: str, count: int, deadline_s: float = 30.0) -> list[datetime]:

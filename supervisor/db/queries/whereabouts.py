@@ -19,7 +19,7 @@ _QUESTION: Final = """
 _ANY_JOB: Final = "select 1 from {schema}.job limit 1"
 
 
-class Whereabouts(NamedTuple):
+class BehindAddress(NamedTuple):
     """What is behind an address.
 
     Attributes:
@@ -33,7 +33,7 @@ class Whereabouts(NamedTuple):
     in_use: bool
 
 
-def whereabouts(address: str, schema: str) -> Whereabouts | None:
+def whereabouts(address: str, schema: str) -> BehindAddress | None:
     """Ask the database at *address*. None if it does not answer."""
     try:
         with psycopg.connect(address, autocommit=True, connect_timeout=_PATIENCE_S) as conn:
@@ -42,6 +42,6 @@ def whereabouts(address: str, schema: str) -> Whereabouts | None:
                 [(in_use,)] = conn.execute(statements.render("select {schema}.was_served()", schema).encode())
                 with suppress(psycopg.errors.InsufficientPrivilege):  # such a role could not show these jobs either
                     in_use = in_use or bool(conn.execute(statements.render(_ANY_JOB, schema).encode()).fetchall())
-            return Whereabouts(naming.identity(conn, schema), schemas, standby, in_use)
+            return BehindAddress(naming.identity(conn, schema), schemas, standby, in_use)
     except psycopg.OperationalError:
         return None
