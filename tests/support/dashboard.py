@@ -71,8 +71,8 @@ class Dashboard:
             text=True,
         )
         assert self._process.stdout is not None
-        reader = threading.Thread(target=self._read, daemon=True)
-        reader.start()
+        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader.start()
         self.address = self._process.stdout.readline().strip().rstrip("/")
         if not self.address:
             code = self._process.wait(READY_DEADLINE_S)
