@@ -10,6 +10,7 @@ handler for it keeps that.
 Elsewhere: the parent's side (parent/workers/stack_reader.py); reading stacks (stacks.py).
 """
 
+import _thread
 import asyncio
 import faulthandler
 import json
@@ -36,7 +37,7 @@ def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None
         faulthandler.register(signal.SIGURG, sock.fileno())
     arguments = (sock, running, asyncio.get_running_loop(), dumps)
     try:
-        threading.Thread(target=_serve, args=arguments, name="stacks", daemon=True).start()
+        _thread.start_new_thread(_serve, arguments)  # Thread.start would wait until the thread has had a processor
     except (RuntimeError, MemoryError) as error:
         log.warning("worker.no_stacks", reason=repr(error), did="runs its jobs, but cannot say where they are")
 
