@@ -15,7 +15,7 @@ payload, because errors end up in logs, in the database and on screens.
       InvalidResult                     the handler returned a value that cannot be stored
       InvalidStep                       a step cannot be run as it is written, or its stored value does not fit
       SignalTimeout, MessageTimeout,
-      JobsFailed                        what a job has waited for did not come, or has failed
+      StepTimeout, JobsFailed           what a job has waited for did not come, or has failed
       MessageRefused                    the job takes no message; nothing was sent
       IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
       NotExactlyOnce                    a write was refused, because it would not commit with the end of its job
@@ -27,6 +27,7 @@ payload, because errors end up in logs, in the database and on screens.
       SchemaMissing, SchemaTooNew       the schema does not fit this release
       CitusUnsupported                  the queue cannot work in this set-up of Citus
       NodeUnknown                       no single Citus node has the rows that were asked for
+      PlatformUnsupported               the call does not run on Windows
       SettingsInvalid, HandlersFailed,
       BrokerRefused, ServiceNotReady    the process cannot start
 

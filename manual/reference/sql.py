@@ -11,7 +11,7 @@ from functools import cache
 from typing import Final
 
 from manual.reference import markdown
-from supervisor.db.schema.roles import FUNCTIONS as GRANTED
+from supervisor.db.schema.rights import FUNCTIONS as GRANTED
 from supervisor.db.statements import DEFAULT_SCHEMA, render, scripts
 
 _INTRODUCTION: Final = """\

@@ -47,7 +47,7 @@ from supervisor.cli.status import status
 from supervisor.cli.steps import answer, send, signal
 from supervisor.cli.story import story
 from supervisor.cli.try_job import try_
-from supervisor.control.jobs import COMMANDS
+from supervisor.control.job_commands import COMMANDS
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.windows import is_windows

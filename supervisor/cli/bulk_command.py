@@ -8,8 +8,8 @@
 Always true: a command takes either ids or a filter. All commands share these options and ask for a confirmation in the
 same way. A command fails exactly if it did not change a job that was given by id, or left a job alone.
 
-Elsewhere: the commands (control/jobs.py); their own options and output (job_commands.py); the filter (selection.py);
-confirmation and progress (matching_jobs.py).
+Elsewhere: the commands (control/job_commands.py); their own options and output (job_commands.py); the filter
+(selection.py); confirmation and progress (matching_jobs.py).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from supervisor.cli.matching_jobs import carry_out, in_words, look
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
 from supervisor.cli.selection import as_wrong_use, chosen, filter_options, option_of
 from supervisor.control.commands import JobCommand
-from supervisor.control.jobs import DeleteJobs
+from supervisor.control.job_commands import DeleteJobs
 from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.runtime import exit_codes
 

@@ -1,6 +1,6 @@
 """`supervisor jobs retry`, `cancel` and the others: the options that only one of them has, and what each prints.
 
-A command of control/jobs.py needs nothing here unless it has options of its own.
+A command of control/job_commands.py needs nothing here unless it has options of its own.
 
 Elsewhere: shared options and exit codes (bulk_command.py); confirmation and progress (matching_jobs.py).
 """
@@ -15,7 +15,8 @@ from supervisor.cli import trial
 from supervisor.cli.error_report import wrong_use
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
-from supervisor.control.jobs import GRACE_S, MAX_GRACE_S, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.job_commands import CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
 from supervisor.runtime.formatting import ago, count, length
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ import typer
 from pydantic import BaseModel, ConfigDict, Field, StrictFloat, StrictInt, create_model
 from typer.models import ArgumentInfo, ParameterInfo
 
-from supervisor.control.jobs import COMMANDS
+from supervisor.control.job_commands import COMMANDS
 from supervisor.control.selection import Condition
 
 READS: Final = (

@@ -2,13 +2,13 @@
 
     JobCommand + ids or a Selection --carry_out--> batches --apply--> Answer
 
-The command line, MCP, the dashboard and Django's admin make their commands from the classes in `jobs.COMMANDS`.
+The command line, MCP, the dashboard and Django's admin make their commands from the classes in job_commands.py.
 
 Always true: an answer counts what the database has done, not what was asked for. On an autocommit connection each batch
 is committed by itself. If a command changes other jobs too, it lists the jobs that match before it changes the first.
 A command that ends jobs takes those that wait before those that they wait for, so that it does not start them.
 
-Elsewhere: the commands (jobs.py); the filter (selection.py); the batches (paging.py).
+Elsewhere: the commands (job_commands.py); the filter (selection.py); the batches (paging.py).
 """
 
 from __future__ import annotations

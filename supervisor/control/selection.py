@@ -7,7 +7,7 @@ To add a condition, give it a line in JobFilter, and its name and its test in db
 
 Always true: an invalid or unknown condition is refused before any statement is sent. It is never ignored.
 
-Elsewhere: reading the jobs that match (paging.py); the commands (jobs.py).
+Elsewhere: reading the jobs that match (paging.py); the commands (job_commands.py).
 """
 
 import inspect

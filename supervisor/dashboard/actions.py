@@ -1,6 +1,6 @@
 """Carries out an operator's commands.
 
-Jobs: the commands of control/jobs.py. Queues: pause, limit. Cron entries: pause, run. Parked events: replay, drop.
+Jobs: see control/job_commands.py. Queues: pause, limit. Cron entries: pause, run. Parked events: replay, drop.
 
     form --check--> commands of jobs, queues, schedules, events --> back to the page, with numbers in its address
 
@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import jobs, signals
+from supervisor.control import job_commands, jobs, signals
 from supervisor.control.commands import JobCommand
 from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
@@ -31,7 +31,7 @@ from supervisor.model.payload import parse_json
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
-JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in jobs.COMMANDS}
+JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
@@ -158,8 +158,8 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command not in (*JOB_COMMANDS, "force"):
         raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
     if command == "reschedule":
-        return jobs.RescheduleJobs(**when(fields))
-    return jobs.CancelJobs(FORCE_S) if command == "force" else JOB_COMMANDS[command]()
+        return job_commands.RescheduleJobs(**when(fields))
+    return job_commands.CancelJobs(FORCE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
 async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> Done:
@@ -254,7 +254,7 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
         log.info("dashboard.order", order=command, failure=failure)
         return Done(command)
     done = Done("retry")
-    async for ids, _ in answers.batches(jobs.RetryJobs.select({"failure": failure})):
+    async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
             done += await carry_out(answers, "retry", ids, {})
     log.info("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)

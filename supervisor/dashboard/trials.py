@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from supervisor import rehearsal
 from supervisor.control.canary import LOOK_EVERY_S, Canary
-from supervisor.control.jobs import RetryJobs
+from supervisor.control.job_commands import RetryJobs
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries.failures import dead_kinds

@@ -38,7 +38,7 @@ from supervisor.control import paging
 from supervisor.control import queues as queue_commands
 from supervisor.control import schedules as schedule_commands
 from supervisor.control.commands import JobCommand
-from supervisor.control.jobs import COMMANDS
+from supervisor.control.job_commands import COMMANDS
 from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
 from supervisor.control.story import status_word, tell
 from supervisor.db.queries import operator, status

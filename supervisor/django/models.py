@@ -15,7 +15,7 @@ from typing import Any
 
 from django.db import models
 
-from supervisor.control.jobs import COMMANDS
+from supervisor.control.job_commands import COMMANDS
 from supervisor.db.statements import queue_schema
 from supervisor.errors import SupervisorError
 

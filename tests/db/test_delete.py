@@ -11,7 +11,7 @@ from cryptography.fernet import Fernet
 from supervisor import NewJob, cancel_jobs, delete_jobs, enqueue, enqueue_many, list_jobs, result_of
 from supervisor.control.paging import BATCH
 from supervisor.db.queries.steps import Wait
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
 from supervisor.runtime import encryption
 from tests.db.test_reading import finished

@@ -85,7 +85,7 @@ def acls(db: Database) -> list[tuple[Any, ...]]:
 
 
 def test_every_table_view_and_function_has_its_rights_stated(db: Database) -> None:
-    """Each new object needs its rights in supervisor/db/schema/roles.py. This test names a forgotten one."""
+    """Each new object needs its rights in supervisor/db/schema/rights.py. This test names a forgotten one."""
     assert relations(db, "rpvm") == set(TABLES)
     assert relations(db, "S") == set(SEQUENCES)
     assert {name for name, *_ in functions(db)} == set(FUNCTIONS)

@@ -14,7 +14,7 @@ import supervisor
 from supervisor.cli.app import app, run
 from supervisor.cli.mcp_tools import CHANGES, READS, tools
 from supervisor.cli.selection import option_of
-from supervisor.control.jobs import COMMANDS
+from supervisor.control.job_commands import COMMANDS
 from supervisor.control.paging import BATCH
 from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from manual.pages import ROOT, Block, blocks, prose, written
-from supervisor.db.schema.roles import PURPOSES
+from supervisor.db.schema.rights import PURPOSES
 from tests.support import block_checks, jobs, warm
 from tests.support.database import Database
 from tests.support.waiting import wait_until

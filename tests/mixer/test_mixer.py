@@ -7,7 +7,7 @@ import random
 import pytest
 
 from supervisor import handler
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.model.options import EnqueueOptions
 from tests.mixer import leftovers
 from tests.mixer.checker import Checker

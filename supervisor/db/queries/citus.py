@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from supervisor.db.fetch import rows, value
 from supervisor.db.schema.citus import MANAGED_REMEDY
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.db.sending import ask
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.errors import CitusUnsupported

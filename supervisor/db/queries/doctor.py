@@ -7,7 +7,7 @@ Always true: after a question that fails, the connection can be used for the nex
 its limit or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one.
 No answer holds the text of a query or the data of a job.
 
-Elsewhere: how the facts are judged (supervisor/doctor); who may ask (db/schema/roles.py).
+Elsewhere: how the facts are judged (supervisor/doctor); who may ask (db/schema/rights.py).
 """
 
 import secrets
@@ -31,7 +31,7 @@ from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
 from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import Installed
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import direct_hosts

@@ -21,7 +21,7 @@ from supervisor.db.connections.link import connect, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.fetch import rows
 from supervisor.db.queries.database_health import OURS, IndexFigures, indexes
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import statement
 
 _LEFT: Final = re.compile(r"(.+)_cc(?:new|old)\d*")

@@ -28,6 +28,7 @@ from psycopg.rows import tuple_row
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.db.schema import citus, late_indexes, naming, own_tables, roles
+from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older
 
@@ -122,7 +123,7 @@ def migrate(
         lock_timeout_s: For how many seconds the migration tries again while other transactions hold locks that it
             needs. Each try waits at most LOCK_WAIT_S for a lock. Claims and enqueues wait behind it, and go on between
             two tries.
-        role_prefix: Also create the roles with this prefix, and grant them the rights in roles.py. None: if something
+        role_prefix: Also create the roles with this prefix, and grant them the rights in rights.py. None: if something
             was installed, roles that were created earlier get their rights again.
         database_name: Give the database this name, and the range of job ids that belongs to it (naming.py). None
             leaves both as they are.
@@ -210,7 +211,7 @@ def _migrate(
     cur.execute(_LOCK, (schema,))
     cur.execute("select set_config('lock_timeout', %s, true)", (f"{int(lock_wait_s * 1000)}ms",))
     cur.execute(citus.STAY_LOCAL.encode())
-    cur.execute(citus.refusals(schema, roles.TABLES).encode())
+    cur.execute(citus.refusals(schema, TABLES).encode())
     name = sql.Identifier(schema)
     cur.execute("select 1 from pg_catalog.pg_namespace where nspname = %s", (schema,))
     if cur.fetchone() is None:  # "create schema if not exists" needs the right to create even if the schema exists
@@ -247,7 +248,7 @@ def _migrate(
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
     granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
-    cur.execute(citus.two_phase(schema, roles.TABLES).encode())
+    cur.execute(citus.two_phase(schema, TABLES).encode())
     named = None
     if database_name is not None and naming.identity(conn, schema).name != database_name:
         cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())

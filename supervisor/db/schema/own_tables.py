@@ -19,7 +19,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import sql
 
-from supervisor.db.schema.roles import TABLES
+from supervisor.db.schema.rights import TABLES
 from supervisor.runtime.log import get_logger
 
 _VERSION_OF_0_2: Final = 29

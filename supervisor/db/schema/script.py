@@ -18,6 +18,7 @@ from typing import Final
 
 from supervisor.db import statements
 from supervisor.db.schema import citus, late_indexes, migrate, naming, roles
+from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
 _BEGIN: Final = """\
@@ -114,7 +115,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     known = migrate.known_version()
     named = {"since": since, "known": known, "release": VERSION}
     local = {"citus_settings": citus.SETTINGS, "stay_local": citus.STAY_LOCAL}
-    refusals = citus.refusals(schema, roles.TABLES)
+    refusals = citus.refusals(schema, TABLES)
     parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named)]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
@@ -135,11 +136,11 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
             made += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
         made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
     name = "" if database_name is None else naming.naming(schema, database_name)
-    return made + _rights(schema) + _LAST.format(naming=name, two_phase=citus.two_phase(schema, roles.TABLES))
+    return made + _rights(schema) + _LAST.format(naming=name, two_phase=citus.two_phase(schema, TABLES))
 
 
 def _rights(schema: str) -> str:
     made = statements.render(_RIGHTS, schema) + "\n".join(roles.grants(schema, {})) + "\n$sql$;"
-    for purpose in roles.PURPOSES:
+    for purpose in PURPOSES:
         made += _RIGHTS_OF.format(purpose=purpose, text="\n".join(roles.grants(schema, {purpose: "{role}"})))
     return made + "    end if;\n"

@@ -5,7 +5,8 @@ from typing import Final
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.db.schema.migrate import check_version, functions_match, known_version
-from supervisor.db.schema.roles import FUNCTIONS, TABLES, names
+from supervisor.db.schema.rights import FUNCTIONS, TABLES
+from supervisor.db.schema.roles import names
 from supervisor.doctor.context import Context
 from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import Verdict, note, ok, problem, warning

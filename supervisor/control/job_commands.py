@@ -1,0 +1,175 @@
+"""The commands for jobs, each as a class from which every front end makes its own command.
+
+To add a command, write its class here, name it in COMMANDS, and give it a function in jobs.py.
+
+Elsewhere: what commands have in common (commands.py); the functions for programs (jobs.py); the statements
+(db/queries/job_commands.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.control import paging
+from supervisor.control.commands import Answer, JobCommand
+from supervisor.control.selection import STATUSES, Selection
+from supervisor.db.queries import job_commands as commands
+from supervisor.errors import InvalidJob
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+_LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
+
+
+@dataclass(frozen=True)
+class RetryJobs(JobCommand):
+    """Put dead or cancelled jobs back into their queues, with their counts reset.
+
+    A job with steps goes on after the steps that it has finished.
+    """
+
+    name = verb = "retry"
+    past = "Retried"
+    did = "put back into the queue"
+    effect = "They go back into their queues, with all their attempts."
+    statuses = ("dead", "cancelled")
+    usual = ("dead",)
+    unfit = "neither dead nor cancelled"
+    why_left = "a queued or running job holds their unique key; cancel that one first"
+
+    from_step: str | None = None
+    from_start: bool = False
+    all_or_none: bool = False  # a unique key that is taken is an error
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        wanted = super().select(values, any_name=any_name)
+        if "failure" not in wanted.conditions:
+            return wanted
+        if "dead" not in wanted.statuses:
+            raise InvalidJob("failure", "is for dead jobs, not for cancelled ones")
+        return replace(wanted, statuses=("dead",))
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        start = commands.Start(self.from_step) if self.from_step is not None or self.from_start else None
+        if self.all_or_none:
+            answer.note(batch, (yield from commands.put_back(schema, batch, start)))
+        else:
+            answer.note(batch, *(yield from commands.retry(schema, batch, start)))
+
+
+@dataclass(frozen=True)
+class CancelJobs(JobCommand):
+    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop."""
+
+    name = verb = "cancel"
+    past = "Cancelled"
+    did = "cancelled"
+    effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
+    statuses = ("queued", "running")
+    unfit = "neither queued nor running"
+    spreads_as = "cancelled"
+    ends_jobs = True
+
+    kill_s: float | None = None
+
+    def disturbs(self, wanted: Selection) -> bool:
+        return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
+        answer.note(batch, became, asked=list(became.values()).count("asked"))
+
+
+@dataclass(frozen=True)
+class RescheduleJobs(JobCommand):
+    """Change when queued jobs are due. A sleep ends then. Running jobs are left alone."""
+
+    name = verb = "reschedule"
+    past = "Rescheduled"
+    did = "given another time"
+    effect = "They are due now, unless you give a time. A sleep ends then."
+    statuses = ("queued",)
+    unfit = "not queued"
+
+    at: datetime | None = None
+    delay_s: float | None = None
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        moved = yield from commands.reschedule(schema, batch, at=self.at, delay_s=self.delay_s)
+        answer.moved |= moved
+        answer.note(batch, moved)
+
+
+class ReleaseOrder(JobCommand):
+    """Free the ordering keys that dead jobs hold (on_dead="hold"), so that the next jobs can run."""
+
+    name = "release-order"
+    verb = "release the keys of"
+    past = "Released"
+    did = "no longer holding the ordering key: the next job can run"
+    effect = "The next job of each ordering key runs, although the job before it is dead."
+    statuses = ("dead",)
+    unfit = "held no ordering key, or not dead"
+    final = True
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        wanted = super().select(values, any_name=any_name)
+        return replace(wanted, conditions={**wanted.conditions, "holds_order": True})
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        answer.note(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
+
+
+class DeleteJobs(JobCommand):
+    """Erase jobs with their payloads, steps, logs, results and errors, also from the history. It cannot be undone.
+
+    Running jobs are left alone. Jobs that wait for a deleted job that was not done are cancelled.
+    """
+
+    name = verb = permission = "delete"
+    past = "Deleted"
+    did = "deleted"
+    effect = (
+        "They are erased with their payloads, steps, logs, results and errors. Running jobs are left alone. Jobs that "
+        "wait for a deleted job that was not done are cancelled."
+    )
+    statuses = STATUSES
+    unfit = "not in the queue or its history"
+    why_left = "still running; cancel first, and delete again after the run has stopped"
+    final = ends_jobs = spares_running = True
+
+    def check(self, schema: str, wanted: Selection) -> Operation[None]:
+        if "payload_contains" not in wanted.conditions:
+            return
+        if hidden := (yield from paging.count(schema, wanted.unreadable(), most=0, kept=1)).ids:
+            raise InvalidJob(
+                "payload_contains",
+                f"cannot search encrypted payloads, such as that of job {hidden[0]}, so jobs would be missed: "
+                "select the jobs by tag, by key or by id",
+            )
+
+    def disturbs(self, wanted: Selection) -> bool:
+        # It wakes and cancels queued jobs. That changes their status, their waits, their last error and their end.
+        if set(wanted.statuses) <= {"done", "dead"}:
+            return False
+        return not (set(wanted.statuses) >= set(STATUSES) and wanted.conditions.keys() <= _LASTING)
+
+    def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
+        return replace(super().listed(wanted, ids), statuses=STATUSES)
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        def erase(ids: list[int]) -> Operation[None]:
+            rows = yield from commands.call(schema, "delete_job", ids)
+            answer.note(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
+
+        ordered = yield from self.in_order(schema, batch)  # a program may give any number of ids
+        yield from paging.batches(schema, ordered, erase)
+
+
+COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder, DeleteJobs)
