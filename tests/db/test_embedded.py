@@ -221,7 +221,7 @@ def test_a_command_that_keeps_the_server_running_ends_orderly(number: signal.Sig
     words = [sys.executable, "-m", "supervisor", "database", "--stay"]
     with subprocess.Popen(words, cwd=ROOT, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as command:
         assert command.stdout is not None
-        assert command.stdout.readline().startswith(b"postgresql://")
+        assert command.stdout.readline().startswith(b"postgresql://"), command.communicate(timeout=30)[1].decode()
         command.send_signal(number)
         _, log = command.communicate(timeout=30)
         assert command.returncode == 0

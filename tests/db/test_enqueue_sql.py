@@ -67,6 +67,13 @@ def test_a_time_in_the_past_means_now(db: Database, conn: Conn) -> None:
     assert stored(db, later)["run_at"].startswith("2100-01-01")
 
 
+@pytest.mark.parametrize("option", ["", ", timeout => '1 s'", ", unique_key => n::text", ", tags => '{t}'"])
+def test_a_job_without_a_time_is_due_at_the_moment_of_its_creation(db: Database, conn: Conn, option: str) -> None:
+    """Many jobs, because two readings of the clock mostly give the same microsecond."""
+    conn.execute(f"select from generate_series(1, 1000) n, supervisor.enqueue('k' || n{option})".encode())
+    assert db.value(f"{COUNT} where run_at = created_at") == 1000
+
+
 REFUSED = [
     ({"run_at": "2100-01-01+00", "delay": 5}, "give run_at or delay, not both"),
     ({"on_conflict": "ignore"}, "on_conflict is 'ignore', must be skip, replace or raise"),

@@ -72,15 +72,16 @@ begin
         and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
         and enqueue.priority between -100 and 100;
     v_options := num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, {enqueue.optional_names});
+    v_now := clock_timestamp();
     if v_usual and v_options = 0 then
-        insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers)
-        values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers)
+        insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers, run_at, created_at)
+        values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers,
+                v_now, v_now)
         returning j.id, true into id, created;
         return next;
         return;
     end if;
 
-    v_now := clock_timestamp();
     v_run_at := greatest(v_now, coalesce(enqueue.run_at, v_now + enqueue.delay));
     -- The next most usual jobs have no other options than a time within a year, and keys that need no limits.
     if (v_usual and v_run_at < v_now + interval '365 days' and (enqueue.run_at is null or enqueue.delay is null)
