@@ -116,6 +116,32 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
     assert dump(made) == dump(db)
 
 
+@pytest.mark.parametrize("form", [
+    "starts_of(p_key text) returns table (at timestamptz) language sql as 'select now()'",
+    "starts_of(p_key text) returns integer language sql as 'select 1'",
+    "starts_of(other text) returns integer language sql as 'select 1'",
+])  # fmt: skip
+@pytest.mark.parametrize("as_script", [False, True])
+def test_a_function_of_another_build_is_made_anew_with_its_rights(db: Database, form: str, as_script: bool) -> None:
+    by_hand = (
+        "revoke all on function supervisor.starts_of from public;"
+        "grant execute on function supervisor.starts_of to pg_monitor with grant option"
+    )
+    others = "select oid from pg_proc where pronamespace = 'supervisor'::regnamespace and proname <> 'starts_of'"
+    db.execute(by_hand)
+    before, untouched = dump(db), set(db.rows(others))
+    db.execute(f"drop function supervisor.starts_of; create function supervisor.{form}; {by_hand}")
+    db.execute("update supervisor.migration set functions = 'other' where functions is not null")
+
+    if as_script:
+        by_alembic(db, script("supervisor", known_version()))
+    else:
+        migrate(db.conninfo)
+
+    assert dump(db) == before
+    assert set(db.rows(others)) == untouched
+
+
 @pytest.mark.parametrize("by", ["999.0", f"{VERSION}rc1", "0.1.0", "0+source"])
 def test_it_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database, by: str) -> None:
     db.execute("update supervisor.migration set functions = 'other', functions_by = %s", [by])

@@ -94,6 +94,21 @@ def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand
     assert set(stored.rows(RIGHTS, [function])) == {(ROLE, False), ("pg_monitor", True)}
 
 
+def test_the_functions_of_a_release_keep_their_results(stored):
+    """The release goes on calling them during a deploy, and `migrate` would change a result without a word."""
+    results = """
+    select oid::regprocedure::text, pg_get_function_result(oid) from pg_proc
+     where pronamespace = 'supervisor'::regnamespace and proname not in ('pass_gates', 'pass_notes')
+    """  # these two have a column more, at their end
+    before = dict(stored.rows(results))
+
+    migrate(stored.conninfo)
+
+    after = dict(stored.rows(results))
+    assert len(before.keys() & after.keys()) > 30
+    assert [form for form, result in before.items() if after.get(form, result) != result] == []
+
+
 def test_a_later_installation_of_the_functions_drops_none(stored):
     """A function that is dropped and made again loses the rights that were set by hand."""
     every_function = "select oid from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"

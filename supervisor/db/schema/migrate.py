@@ -27,7 +27,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import citus, late_indexes, naming, own_tables, roles
+from supervisor.db.schema import citus, installing, late_indexes, naming, own_tables, roles
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older
@@ -239,8 +239,8 @@ def _migrate(
     kept = by if functions not in (None, digest) and older(VERSION, by) else None
     install = functions != digest and kept is None
     if install:
-        for _, text in statements.scripts("schema/functions"):
-            cur.execute(statements.render(text, schema).encode())
+        for text in installing.files():
+            cur.execute(statements.render(f"do $install$ begin {text} end $install$", schema).encode())
         cur.execute(
             sql.SQL("update {}.migration set functions = %s, functions_by = %s where version = %s").format(name),
             (digest, VERSION, known),

@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import citus, late_indexes, migrate, naming, roles
+from supervisor.db.schema import citus, installing, late_indexes, migrate, naming, roles
 from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
@@ -67,12 +67,6 @@ _KEEP: Final = """raise notice 'left the functions of release %, which is newer 
 _REFUSE_ROLES: Final = (
     "raise exception 'the functions are of release %, which is newer. Use its text for the roles', newer;"
 )
-_FUNCTIONS: Final = """
-    -- functions {name}
-    execute $sql$
-{text}
-$sql$;
-"""
 _END: Final = """
     update {{schema}}.migration set functions = '{digest}', functions_by = '{release}' where version = {known};
     perform {{schema}}.make_partitions({partitions});
@@ -127,8 +121,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     parts.append(
         _UNLESS_NEWER.format(known=known, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), then=then)
     )
-    for name, text in statements.scripts("schema/functions"):
-        parts.append(_FUNCTIONS.format(name=name, text=text.strip()))
+    parts.extend(installing.files())
     parts.append(_END.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **named))
     made = statements.render("".join(parts), schema)
     if role_prefix is not None:

@@ -3,7 +3,7 @@
 -- List a function here only while a database of a published release can have it. tests/upgrade/test_stored.py checks
 -- that an upgraded database has the same functions as a new one.
 --
--- Elsewhere: functions that have gained parameters (999_replaced.sql).
+-- Elsewhere: functions that have gained parameters, or have another result (999_replaced.sql).
 
 -- The published release does not call these.
 drop function if exists
@@ -30,14 +30,3 @@ drop function if exists
     {schema}.schedule_job({schema}.schedule),
     {schema}.wait_for_need({schema}.job, text, boolean, float8),
     {schema}.wake(text, smallint[], timestamptz);
-
--- These return more columns now, and `create or replace` cannot change the result of a function. Their parameters are
--- the same, so the old forms are known by a missing column.
-do $do$
-begin
-    if exists (select from pg_catalog.pg_proc
-                where pronamespace = {schema_literal}::regnamespace and proname = 'pass_notes' and 'overdue' <> all (proargnames)) then
-        drop function {schema}.pass_gates(timestamptz, integer), {schema}.pass_notes(timestamptz, integer);
-    end if;
-end
-$do$;
