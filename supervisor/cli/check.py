@@ -56,11 +56,12 @@ def check(
     put a new one before it. With `error` it raises on its way through them. With `unchecked` it has ended the check's
     process, or outlasted --time-limit.
 
-    The warning `unknown`: the code needs the network, changes a file or takes over 30 s, between its steps or in a
-    start hook.
+    Warnings: with `unknown` the code needs the network, changes a file or takes over 30 s, between its steps or in a
+    start hook. With `agent` release 0.2.0 has begun the run of an agent. Such jobs could not be judged. With `shared`
+    a step has a name that an unrelated step has had.
 
     Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
-    under its stored name. `agent` is the run of an agent that release 0.2.0 has begun, which cannot be tried.
+    under its stored name.
 
     Error hooks are not called. Django's ORM can read.
     """

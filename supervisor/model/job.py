@@ -86,7 +86,7 @@ class Steps(Protocol):
     ) -> Any: ...
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
-    def transaction(self, name: str) -> StepTransaction: ...
+    def transaction(self, name: str, timeout: Seconds | None) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds) -> Any: ...
     def sleep_until(self, name: str, when: datetime) -> Any: ...
     def wait_for(self, signal: str, timeout: Seconds | None) -> Any: ...
@@ -361,7 +361,8 @@ class Job:
             timeout: How long one try may take. An async function is cancelled then, and a plain one sees
                 `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed.
             formerly: Its earlier name, or several, the oldest first. Jobs that have stored it so do not repeat it.
-                The step keeps the `step_key` of the oldest name.
+                The step keeps the `step_key` of the oldest name. If other steps still have that name, they and this
+                one get the stored steps in the order in which the handler comes to them.
 
         Raises:
             StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
@@ -378,7 +379,9 @@ class Job:
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
-    def step_transaction(self, name: str, *, formerly: str | Sequence[str] = ()) -> StepTransaction:
+    def step_transaction(
+        self, name: str, *, timeout: Seconds | None = None, formerly: str | Sequence[str] = ()
+    ) -> StepTransaction:
         """Commit the handler's own writes together with a step: their effect in this database happens exactly once.
 
         ``async with job.step_transaction("reserve") as conn`` in an async handler, ``with`` in a plain one. If an
@@ -392,8 +395,16 @@ class Job:
         Branches that use the same *name* are told apart by the variables of the `for` loops around the call, by what
         `queue.get()` or `pop()` has returned, and by the texts and numbers that their functions were called with. If
         your item is none of these, put it into the name. The same holds for waits.
+
+        Args:
+            timeout: How long the block may take, without the wait for a connection and the commit. Then an async block
+                is cancelled. In a plain one, statements are cancelled, and it sees `job.cancelled`. If it still runs
+                after the handler's `kill_after`, its worker is killed.
+
+        Raises:
+            StepTimeout: The block has outlasted *timeout*, and was rolled back.
         """
-        return self._steps(name, formerly).transaction(name)
+        return self._steps(name, formerly).transaction(name, timeout)
 
     def sleep(self, name: str, duration: Seconds, *, formerly: str | Sequence[str] = ()) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.

@@ -40,7 +40,8 @@ FOLLOWS_HEADER: Final = "supervisor-follows"
 FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
 """The header of that job, with the id of its latest follow-up."""
 UNDONE_HEADER: Final = "supervisor-undone"
-"""Another one of that job: the names of its steps that were undone, each with the follow-up that last did so."""
+"""Another one of that job: the names of its steps that were undone. Each has the follow-up that last did so: for all
+uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000
@@ -70,10 +71,16 @@ def round_of(headers: str) -> int:
     return found if isinstance(found, int) else 0
 
 
-def undone_by(headers: str, name: str) -> object:
-    """The follow-up that last undid a step *name* of the job with these *headers* (JSON text), or None."""
+def undone_steps(headers: str) -> dict[str, Any]:
+    """What UNDONE_HEADER has among these *headers* (JSON text)."""
     found = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
-    return found.get(name) if isinstance(found, dict) else None
+    return found if isinstance(found, dict) else {}
+
+
+def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> object:
+    """The follow-up that last undid this use of the step *name*, or None. *undone* is from `undone_steps`."""
+    found = undone.get(name)
+    return found.get(f"{turn} {branch}", found.get("all")) if isinstance(found, dict) else found
 
 
 class Waiting(BaseException):

@@ -52,9 +52,13 @@ RULES: Final = {
     "shared": Rule(
         "warning",
         "would be dead if they came to both of two steps",
-        "give all uses of a name the same new name, or leave them all as they are",
+        "give no step a name that another step has had, unless both have the same oldest name",
     ),
-    "agent": Rule("note", "were not followed into an agent that release 0.2.0 has begun", "keep its name and tools"),
+    "agent": Rule(
+        "warning",
+        "could not be judged, because release 0.2.0 has begun an agent in them",
+        "keep the agent's name, its tools and the steps after it as they are until these jobs are done",
+    ),
     "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
 }

@@ -1,4 +1,4 @@
-"""Finds a former name that another step still uses, by reading the source of a handler.
+"""Finds a name that two steps with different oldest names have or had, by reading the source of a handler.
 
 A run stops at the second of these steps. A replay may not come that far, because it ends at the last stored step.
 
@@ -24,16 +24,20 @@ _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", 
 
 @cache
 def shared_name(function: Callable[..., Any]) -> Misfit | None:
-    """The finding for a handler in which two steps would share what is stored under one name."""
+    """The finding for a handler in which two such steps would share what is stored under one name."""
     users: defaultdict[str, set[str]] = defaultdict(set)
+    oldest: dict[str, str] = {}
     for call in _calls(function):
         if isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
             given = {one.arg: one.value for one in call.keywords}
             for name in _texts(call.args[0] if call.args else given.get("name")):
-                for stored in (name, *_texts(given.get("formerly"))):
+                formers = _texts(given.get("formerly"))
+                if formers:
+                    oldest.setdefault(name, formers[0])
+                for stored in (name, *formers):
                     users[stored].add(name)
     for stored, names in users.items():
-        if len(names) > 1:
+        if len({oldest.get(name, name) for name in names}) > 1:
             return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored!r}")
     return None
 

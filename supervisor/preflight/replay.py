@@ -149,10 +149,10 @@ class Replay(Performance):
 
     def _former_name(self) -> Misfit | None:
         conductor, handler = self._conductor, self.run.handler
-        if conductor is None or handler is None or handler.when_dead is None:
+        if conductor is None or not conductor.loaded or handler is None or handler.when_dead is None:
             return None
-        former = (one.name for one in self._steps if one.name in (conductor.tree.renames or ()))
-        return next((Misfit("former", repr(name)) for name in former), None)
+        former = conductor.journal.former_name
+        return None if former is None else Misfit("former", repr(former))
 
     def failure(self, error: BaseException) -> Misfit:
         """The finding for an *error* of the application's code."""

@@ -10,7 +10,7 @@ import pytest
 from supervisor import Backoff, Job, NewJob, enqueue, enqueue_batch, enqueue_many, handler, reschedule_jobs
 from supervisor.errors import InvalidJob, StepTimeout
 from tests.db.shared import shares_db
-from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
@@ -129,6 +129,51 @@ def test_a_step_that_times_out_is_tried_again_and_later_runs_see_its_error(stage
     stage.play(order if in_handler == "async" else plainly)
     assert stage.result == ["step 'charge' took longer than its timeout of 0.05 s", "charge", False]
     assert stage.effects == ["charge"] * 2
+
+
+@pytest.mark.parametrize("hangs", ["in a statement", "in its code", "and ends well"])
+@pytest.mark.parametrize("in_handler", ["async", "plain"])
+def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, hangs):
+    stage.conn.execute("create table booked (n int)")
+    statement = "select pg_sleep(600)" if hangs == "in a statement" else "select"
+
+    def wait(job):
+        while not job.cancelled:
+            time.sleep(0.002)
+
+    async def order(job: Job):
+        with pytest.raises(StepTimeout) as caught:
+            async with job.step_transaction("book", timeout=0.1) as conn:
+                stage.do("began")
+                await conn.execute(f"insert into booked values (1); {statement}")
+                await asyncio.sleep(600) if hangs == "in its code" else wait(job)
+        async with job.step_transaction("book", timeout=600) as conn:
+            await conn.execute("insert into booked values (2)")
+        await job.sleep("rest", DAY)
+        return [str(caught.value), job.cancelled]
+
+    def plainly(job: Job):
+        with pytest.raises(StepTimeout) as caught, job.step_transaction("book", timeout=0.1) as conn:
+            stage.do("began")
+            conn.execute(f"insert into booked values (1); {statement}")
+            until_cancelled(job) if hangs == "in its code" else wait(job)
+        with job.step_transaction("book", timeout=600) as conn:
+            conn.execute("insert into booked values (2)")
+        job.sleep("rest", DAY)
+        return [str(caught.value), job.cancelled]
+
+    stage.play(order if in_handler == "async" else plainly)
+    assert stage.result == ["step 'book' took longer than its timeout of 0.1 s", False]
+    assert (stage.effects, stage.conn.execute("select n from booked").fetchall()) == (["began"], [(2,)])
+
+
+def test_a_transaction_that_has_timed_out_runs_again_in_the_next_attempt(stage):
+    async def order(job: Job):
+        async with job.step_transaction("book", timeout=turned(job, 0.01, 600)):
+            stage.do("book")
+            await asyncio.sleep(turned(job, 600, 0))
+
+    assert stage.play(order).done() == ["book"] * 2
 
 
 def test_a_plain_function_that_returns_late_is_not_called_again(stage):

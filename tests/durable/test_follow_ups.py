@@ -3,6 +3,7 @@
 import asyncio
 import json
 from itertools import count
+from uuid import UUID, uuid5
 
 import pytest
 from cryptography.fernet import Fernet
@@ -193,6 +194,81 @@ def test_a_step_that_has_timed_out_can_be_undone_and_then_gets_a_new_key(stage):
 
     assert stage.play(order, when_dead=declared(undo), max_attempts=1).retry().done() == ["refund"]
     assert len(set(keys)) == 2
+
+
+def three_charges(stage, undone, *, together=False):
+    """An order whose third charge is lost, and a follow-up that undoes the items *undone*. Returns their keys."""
+    keys = {item: [] for item in "abc"}
+
+    async def undo(job: Job, ended: Ended):
+        for item in undone:
+            await job.undo(next(step for step in ended.steps if step.value == item), int)
+        await job.wait_for("undone")
+
+    async def order(job: Job):
+        async def charge(item):
+            keys[item].append(job.step_key())
+            if item == "c" and len(keys[item]) == 1:
+                raise OSError("no answer")
+            return item
+
+        if together:
+            await asyncio.gather(*(job.step("charge", charge, item) for item in keys))
+        for item in () if together else keys:
+            await job.step("charge", charge, item)
+
+    stage.start(order, when_dead=declared(undo), max_attempts=1)
+    return keys
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("undone", ["a", "b", "ab", "ba"])
+def test_only_the_uses_of_a_name_that_were_undone_get_new_keys(stage, undone, together):
+    keys = three_charges(stage, undone, together=together)
+    stage.signal("undone").retry().done()
+    assert {item for item, used in keys.items() if len(set(used)) > 1} == set(undone)
+    assert len(keys["c"]) == 2
+
+
+def test_a_name_that_is_stored_as_undone_keeps_its_keys_when_one_use_is_undone_later(stage):
+    keys = []
+
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[0], int)
+
+    async def order(job: Job):
+        for _ in range(2):
+            await job.step("charge", lambda: keys.append(job.step_key()))
+        keys.append(f"undone by 7 {job.id} {job.created_at.timestamp():.6f} charge")
+        raise Cancel("no")
+
+    job = declared(order, when_dead=declared(undo)).enqueue(stage.conn)
+    stage.conn.execute("""update supervisor.job set headers = '{"supervisor-undone": {"charge": 7}}'""")
+    stage.id = job.id
+    stage.go().retry()
+    stored = [str(uuid5(UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e"), f"{keys[2]} {turn}")) for turn in (1, 2)]
+    assert keys[:2] == stored
+    assert (keys[3] in stored, keys[4]) == (False, stored[1])
+
+
+def test_a_forgotten_step_whose_key_is_unknown_gets_a_new_one_with_all_of_its_name(stage):
+    """The payload of a follow-up may not say whose turn a step was."""
+    keys = []
+
+    async def undo(job: Job, ended: Ended):
+        await job.wait_for("undo")
+        for step in ended.steps:
+            await job.undo(step, int)
+
+    async def order(job: Job):
+        for _ in range(2):
+            await job.step("charge", lambda: keys.append(job.step_key()))
+        raise Cancel("no")
+
+    stage.start(order, when_dead=declared(undo))
+    stage.conn.execute("update supervisor.job set payload = payload #- '{ended,steps,1,origin}'")
+    stage.signal("undo").retry()
+    assert len(set(keys)) == 4
 
 
 def undoing(stage, name):

@@ -90,11 +90,62 @@ def test_two_stored_steps_cannot_become_one(stage, has_origins):
     assert stage.effects == ["a", "b"]
 
 
-@pytest.mark.parametrize("names", [("old", "new"), ("new", "old"), ("new", "other")])
-def test_a_former_name_that_is_still_in_use_is_refused(stage, names):
-    async def order(job: Job):
-        for name in names:
-            await job.step(name, stage.do, name, formerly=() if name == "old" else "old")
+SPLITS = [("hello", "mail"), ("mail", "bye"), ("hello", "bye")]
 
-    assert "former name" in stage.play(order).error("step")
-    assert stage.effects == [names[0]]
+
+@pytest.mark.parametrize("has_origins", [True, False])
+@pytest.mark.parametrize("stored", [0, 1, 2, 3])
+@pytest.mark.parametrize("names", SPLITS)
+def test_some_uses_of_a_name_can_be_renamed(stage, names, stored, has_origins):
+    """The release changes after *stored* of the four steps, and the call after these was lost."""
+    keys = []
+
+    def send(job, number):
+        keys.append(job.step_key())
+        if len(keys) == stored + 1:
+            raise OSError("lost")
+        return stage.do(number)
+
+    async def order(job: Job):
+        values = []
+        for number, new in enumerate(names * 2):
+            name = turned(job, "mail", new)
+            values.append(await job.step(name, send, job, number, formerly=() if name == "mail" else "mail"))
+        await job.sleep("rest", DAY)
+        return values
+
+    stage.start(order)
+    stage.conn.execute("delete from supervisor.step where state <> 'done'")
+    if not has_origins:
+        stage.conn.execute("update supervisor.step set origin = null, seen = null")
+    stage.go(60)
+    rows = stage.conn.execute("select name from supervisor.step where kind = 'step' order by place").fetchall()
+    assert [name for (name,) in rows] == ["mail"] * stored + [*names * 2][stored:]
+    assert (stage.finish().result, stage.effects) == (["0", "1", "2", "3"],) * 2
+    assert (keys[stored], len(set(keys))) == (keys[stored + 1], 4)
+
+
+@pytest.mark.parametrize("names", SPLITS)
+def test_branches_that_shared_a_name_can_get_their_own(stage, names):
+    async def order(job: Job):
+        async def one(item, new):
+            for round_ in range(2):
+                name = turned(job, "mail", new)
+                await job.step(name, stage.do, item, round_, formerly=() if name == "mail" else "mail")
+                await job.sleep(f"rest {item}", DAY)
+
+        await asyncio.gather(*map(one, "ab", names))
+
+    assert sorted(stage.play(order).done()) == ["a 0", "a 1", "b 0", "b 1"]
+
+
+@pytest.mark.parametrize(
+    "steps", [{"a": "b", "b": "a"}, {"b": "a", "c": "b"}, {"c": "b", "b": "a"}, {"c": ["a", "b"], "b": ()}]
+)
+def test_a_former_name_that_a_step_of_another_descent_has_is_refused(stage, steps):
+    async def order(job: Job):
+        for name, formerly in steps.items():
+            await job.step(name, stage.do, name, formerly=formerly)
+
+    assert "the same oldest name" in stage.play(order).error("step")
+    assert stage.effects == [*steps][:1]

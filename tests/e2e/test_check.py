@@ -224,10 +224,15 @@ def later(job):
 @handler("first")
 def first(job: Job):
     job.step("hello", int, formerly="mail")
-    job.step("mail", int)
+    job.step("mail", int, formerly="post")
 
 @handler("second")
 def second(job: Job):
+    job.step("mail", int, formerly="bye")
+    later(job)
+
+@handler("half")
+def half(job: Job):
     job.step("mail", int)
     later(job)
 
@@ -238,14 +243,26 @@ def both(job: Job):
 """
 
 
-def test_a_name_of_which_only_some_uses_are_renamed_is_warned_of(db, shop):
-    for kind in ("first", "second", "both"):
+def test_a_name_that_an_unrelated_step_has_had_is_warned_of(db, shop):
+    for kind in ("first", "second", "half", "both"):
         enqueue(db.connect(), kind)
     shop.write(HALVES)
     assert [(one["kind"], one["detail"]) for one in shop.found(code=exit_codes.WARNINGS)["findings"]] == [
         ("first", "'hello' and 'mail' are both stored as 'mail'"),
         ("second", "'bye' and 'mail' are both stored as 'mail'"),
     ]
+
+
+def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, shop):
+    twice = WAITS.replace('"first"', '"mail".upper()').replace("BETWEEN", "pass") + '    job.step("MAIL", int)'
+    job_id = enqueue(db.connect(), "waits").id
+    shop.write(twice)
+    shop.until_all_wait(1)
+    shop.write(twice.replace('"mail".upper(), int', '"hello", int, formerly="mail".upper()'))
+    assert shop.found(code=0)["findings"] == []
+    shop.deploy()
+    signal(db.connect(), "go")
+    db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
 def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(shop, tmp_path):

@@ -56,6 +56,24 @@ async def deaf_step(job: Job, blocks: bool) -> None:
     await job.step("charge", on_the_loop if blocks else charge, timeout=0.2)
 
 
+@handler("end.locked", max_attempts=1)
+async def locked(job: Job) -> None:
+    async with job.step_transaction("book", timeout=0.2) as conn:
+        await conn.execute("select pg_advisory_xact_lock(7)")
+
+
+@handler("end.locked_plainly", max_attempts=1)
+def locked_plainly(job: Job) -> None:
+    with job.step_transaction("book", timeout=0.2) as conn:
+        conn.execute("select pg_advisory_xact_lock(7)")
+
+
+@handler("end.deaf_block", kill_after=0.3, max_attempts=1)
+def deaf_block(job: Job) -> None:
+    with job.step_transaction("book", timeout=0.2):
+        time.sleep(600)
+
+
 @handler("end.batch", batch=10, kill_after=0.1)
 async def batch(items: Batch[dict[str, Any]]) -> None:
     record(items.jobs[0], f"call {len(items)}")

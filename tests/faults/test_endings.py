@@ -106,6 +106,19 @@ def test_a_step_that_ignores_its_timeout_costs_its_worker_and_one_attempt(db, se
     assert db.rows("select note from effects") == [("charge",)] * 2
 
 
+def test_the_timeout_of_a_transaction_ends_a_wait_for_a_lock_and_kills_only_a_block_that_ignores_it(db, service):
+    running = service(handlers=HANDLERS, processes=1)
+    with db.connect() as conn:
+        conn.execute("select pg_advisory_lock(7)")
+        for kind in ("end.locked", "end.locked_plainly"):
+            enqueue(conn, kind)
+        db.wait_for("select count(*) from supervisor.dead_letter where last_error like '%%StepTimeout%%'", 2, 60)
+        assert db.value("select count(*) from pg_locks where objid = 7 and not granted") == 0
+        deaf = enqueue(conn, "end.deaf_block").id
+    wait_until(lambda: job(db, deaf)["status"] == "dead", 60, "the job is dead")
+    assert [one["job_id"] for one in running.events("job.killed")] == [deaf]
+
+
 @pytest.mark.timeout(1800 if FULL else 240)
 def test_each_bad_end_has_one_follow_up_while_workers_services_and_the_database_are_killed(db, server, service):
     rng, rounds = random.Random(1), 60 if FULL else 3

@@ -3,11 +3,13 @@
 Two kinds of job stop before any call instead: that release has stored neither whose step is whose, nor errors.
 """
 
+import json
 from collections import Counter
 
 import pytest
 
 from supervisor import enqueue, result_of, signal
+from supervisor.runtime import exit_codes
 from tests.support.database import EFFECTS
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
@@ -62,7 +64,12 @@ def test_agents_go_on_where_the_previous_release_left_them(blank_db, tmp_path):
     finally:
         before.close()
 
-    assert releases.Release(ROOT, "this tree").command(db, "migrate").returncode == 0
+    new = releases.Release(ROOT, "this tree")
+    checked = new.command(db, "check", "--json", "--handlers", "tests.upgrade.agent_handlers")
+    unjudged = [one["count"] for one in json.loads(checked.stdout)["findings"] if one["level"] == "warning"]
+    assert (checked.returncode, unjudged) == (exit_codes.WARNINGS, [len(jobs) + 2]), checked.stdout
+
+    assert new.command(db, "migrate").returncode == 0
     db.execute(
         "select supervisor.reschedule_job(array[id], now()) from supervisor.job where headers::text like '%stop%'"
     )

@@ -9,6 +9,7 @@ Only then does anything new begin.
 
     root.py, ending.py             the start of a handler, and the end of its run
     steps.py                       what a handler calls; function.py, transaction.py: the two steps with effects
+    block_limit.py                 the timeout of a transaction
     call.py, origin.py, items.py   one such call, and what identifies it in all runs
     series.py                      the calls that a library makes for a branch, such as those of an agent
     branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed

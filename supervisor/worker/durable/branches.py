@@ -222,7 +222,7 @@ class Tree:
     early: Early | None = None
     """What has happened while there was no conductor."""
     renames: dict[str, str] | None = None
-    """The present name of a step for each former one that the handler has given, the oldest first."""
+    """The family of each name that is not its own family (`family_of`)."""
     moves = 0
     """Grows whenever a branch begins, goes on or ends."""
     strayed = False
@@ -285,6 +285,13 @@ class Tree:
     def alone(self) -> bool:
         """Whether the handler has no other branch, apart from those of libraries."""
         return not self.others or not any(branch.own or branch.pool for branch in list(self.others))
+
+    def family_of(self, name: str) -> str:
+        """The name under which steps *name* are counted and matched in this run.
+
+        Steps that once had the same name are one family. It has the present name of the first of them.
+        """
+        return self.renames.get(name, name) if self.renames else name
 
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""

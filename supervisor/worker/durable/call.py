@@ -99,6 +99,7 @@ class Call:
     def __init__(self, branch: Branch, name: str, kind: str, digest: str = NO_DIGEST) -> None:
         self.branch = branch
         self.name = name
+        self.family = branch.tree.family_of(name)
         self.kind = kind
         self.digest = digest
         self.waits = kind in WAITS
@@ -111,12 +112,12 @@ class Call:
     def count(self) -> None:
         """Take the next turn of its name in its branch."""
         self.lineage = lineage = self.branch.lineage
-        self.turn = lineage.use(self.name)
+        self.turn = lineage.use(self.family)
         self.nth = lineage.calls = lineage.calls + 1
 
     def uncount(self) -> None:
         """Undo `count`."""
-        self.lineage.uses[self.name] -= 1
+        self.lineage.uses[self.family] -= 1
         self.lineage.calls -= 1
 
     def ends(self, state: str, value: str | None, ran_s: float, error_text: str | None = None) -> None:

@@ -244,7 +244,7 @@ class Invocation(NamedTuple):
             by_others = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
             if by_others or not is_out_of_time():
                 raise
-            raise _too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
+            raise too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
 
     async def _in_time(self, work: Awaitable[Any]) -> Any:
         """Await *work*, and cancel it when the time of the try is used up."""
@@ -258,7 +258,7 @@ class Invocation(NamedTuple):
             if not limit.expired():
                 raise
             stopped = error.__cause__ or error.__context__
-            raise _too_late(self.of.call, seconds, stopped) from stopped
+            raise too_late(self.of.call, seconds, stopped) from stopped
 
     async def _in_task(self) -> Any:
         """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
@@ -311,7 +311,7 @@ class Invocation(NamedTuple):
         conductor.poke()
 
 
-def _too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepTimeout:
+def too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepTimeout:
     """The error of a try that was *stopped*. Its traceback leads to the line at which the function was."""
     trace = link = None if stopped is None else stopped.__traceback__
     while link is not None and link.tb_next is not None:
@@ -322,7 +322,7 @@ def _too_late(call: Call, seconds: float, stopped: BaseException | None) -> Step
 
 
 def is_out_of_time() -> bool:
-    """Whether the caller is in the function of a step whose `timeout` has passed."""
+    """Whether the caller is in the function or the block of a step whose `timeout` has passed."""
     step = inside_step.get()
     return isinstance(step, Call) and time.monotonic() >= step.limit_at
 

@@ -45,7 +45,7 @@ class Entry:
     def __init__(self, step: StoredStep, origin: Origin) -> None:
         self.step = step
         self.name = step.name
-        """The name by which the handler asks for it now."""
+        """The family of the calls that may take it (`Tree.family_of`)."""
         self.origin = origin
         self.open = True
         """Whether no call has taken it."""
@@ -84,6 +84,8 @@ class Journal:
         self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
         self.taken: set[tuple[str, int]] = set()
         """The names and numbers of the stored steps that calls have got."""
+        self.former_name: str | None = None
+        """The name of a stored step that a call with another name has got."""
         self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # no entry before this one is waited for
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
@@ -99,7 +101,7 @@ class Journal:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
-        entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
+        entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
         if self._numbered is not None and self._numbered.count(call) and entry is None:
             numbered = self._numbered.claim(call)
             return numbered is not None and self._give(call, numbered)
@@ -107,7 +109,7 @@ class Journal:
         return entry is not None and fits and self._take(call, entry)
 
     def _rename(self, renames: dict[str, str]) -> None:
-        """Let the steps that are stored under former names answer to the present ones. Their rows keep their names."""
+        """Let the stored steps answer to the calls of their families. Their rows keep their names."""
         self._renamed = len(renames)
         for one in self._entries:
             key = (one.origin.branch, renames.get(one.name, one.name), one.origin.turn)
@@ -183,11 +185,11 @@ class Journal:
         origin, holder = entry.origin, BranchStates(self._tree).leading_to(entry.origin.branch)
         if holder is None or holder is self._tree.root:
             return None
-        if _tells(origin.digest) and any(one.name == entry.name and one.digest == origin.digest for one in loose):
+        if _tells(origin.digest) and any(one.family == entry.name and one.digest == origin.digest for one in loose):
             return None
         above = [branch for branch in upwards(holder) if branch.parent is not None]
         used = {name for branch in above for name in branch.lineage.uses}
-        alike = [one for one in self._in_line() if one.is_action and one.name in used and not _tells(one.digest)]
+        alike = [one for one in self._in_line() if one.is_action and one.family in used and not _tells(one.digest)]
         alike = [one for one in alike if one.branch not in upwards(holder)]
         named, own = _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
@@ -219,18 +221,18 @@ class Journal:
         """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""
         if not call.in_series or call.digest == entry.origin.digest:
             return False
-        arguments = _arguments(call.name, call.digest)
-        alike = [one for one in named if _arguments(one.name, one.digest) == arguments]
+        arguments = _arguments(call.family, call.digest)
+        alike = [one for one in named if _arguments(one.family, one.digest) == arguments]
         return len(alike) > 1 or len(self._by_arguments[arguments]) > 1
 
     def match_any(self, loose: list[Call]) -> bool:
         """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
         for call in loose:
-            own = self._by_origin.get((call.lineage.name, call.name, call.turn))
+            own = self._by_origin.get((call.lineage.name, call.family, call.turn))
             for entry in (
                 [own]
                 if own is not None and own.open
-                else self._by_arguments.get(_arguments(call.name, call.digest), ())
+                else self._by_arguments.get(_arguments(call.family, call.digest), ())
             ):
                 if entry.open and self.match_loosely(loose, entry):
                     return True
@@ -250,9 +252,12 @@ class Journal:
 
     def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
         """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
-        if self._users[call.name] > 1 or any(one.lineage is not call.lineage for one in named):
+        if self._users[call.family] > 1 or any(one.lineage is not call.lineage for one in named):
             return False
-        return self._tree.alone or not BranchStates(self._tree).others_have_literal(call.branch, call.name)
+        if self._tree.alone:
+            return True
+        states = BranchStates(self._tree)
+        return not any(states.others_have_literal(call.branch, name) for name in {call.name, call.family})
 
     def _displace(self, call: Call, entry: Entry) -> bool:
         if call.waits and is_blank(call.digest):  # in any order, they have no effect
@@ -269,9 +274,9 @@ class Journal:
                 "its arguments have changed, after branches have passed a lock in another order than before. Use a "
                 "`threading.Semaphore` or a lock of asyncio, whose order later runs keep",
             )
-        self._displaced.add((call.name, entry.origin.digest))
-        self._displacing.add((call.name, call.digest))
-        if (call.name, entry.origin.digest) in self._displacing or (call.name, call.digest) in self._displaced:
+        self._displaced.add((call.family, entry.origin.digest))
+        self._displacing.add((call.family, call.digest))
+        if (call.family, entry.origin.digest) in self._displacing or (call.family, call.digest) in self._displaced:
             raise _reordered(entry.step)
         return self._take(call, entry)
 
@@ -299,6 +304,8 @@ class Journal:
             )
         call.step, call.has_row = step, True
         self.taken.add((step.name, step.number))
+        if step.name != call.name:
+            self.former_name = self.former_name or step.name
         if call.is_action:
             call.branch.last_place = max(call.branch.last_place, step.place)
         return True
@@ -306,10 +313,10 @@ class Journal:
     def begin(self, call: Call) -> None:
         """Make *call* a new step. Raises Unsure."""
         name, lineage = call.name, call.lineage
-        if (name, call.digest) in self._displaced:
+        if (call.family, call.digest) in self._displaced:
             raise _reordered(StoredStep(name, 1, 0, call.kind, "begun", None, 0))
-        while (lineage.name, name, call.turn) in self._by_origin:  # another branch has that step, and so its key
-            call.turn = lineage.use(name)
+        while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
+            call.turn = lineage.use(call.family)
         number = None if self._numbered is None else self._numbered.free_number(call)
         number = number or self._numbers.get(name, 0) + 1
         self._numbers[name] = max(number, self._numbers.get(name, 0))
@@ -376,7 +383,7 @@ class Journal:
 
     def take_follower(self, call: Call, seen: int) -> bool:
         """Give *call* its stored step if it is a follower of the events with this *seen*."""
-        entry = self._by_origin.get((call.lineage.name, call.name, call.turn))
+        entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
         follows = entry is not None and entry.open and 0 < seen == entry.step.seen and entry.step.place > seen
         return entry is not None and follows and self._take(call, entry)
 
@@ -427,7 +434,7 @@ class Journal:
 
 def _named(loose: list[Call], entry: Entry) -> tuple[list[Call], Call | None]:
     """The *loose* calls with the name of *entry*, and the one of them that has its branch and turn too."""
-    named = [call for call in loose if call.name == entry.name and call.step is None]
+    named = [call for call in loose if call.family == entry.name and call.step is None]
     place = entry.origin.branch, entry.origin.turn
     return named, next((one for one in named if (one.lineage.name, one.turn) == place), None)
 

@@ -43,17 +43,17 @@ class NumberedSteps:
 
     def count(self, call: Call) -> bool:
         """Give *call* its number, also if it has a step with an origin. False if it needs none, or has one already."""
-        if call.name not in self._by_name or call in self._numbers:
+        if call.family not in self._by_name or call in self._numbers:
             return False
-        users = self._users[call.name]
+        users = self._users[call.family]
         users.add(call.branch)
-        self._uses[call.name] += 1
-        self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.name]
+        self._uses[call.family] += 1
+        self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.family]
         return True
 
     def claim(self, call: Call) -> StoredStep | None:
         """The step that has the number of *call*; None if there is none. Raises Unsure."""
-        steps, users, number = self._by_name[call.name], self._users[call.name], self._numbers[call]
+        steps, users, number = self._by_name[call.family], self._users[call.family], self._numbers[call]
         step = steps.get(number)
         if step is not None:
             self._left.discard((step.name, number))
@@ -85,13 +85,13 @@ class NumberedSteps:
         """Whether another branch may have come to the name of *call* before or after it, by chance."""
         if call.lineage.calls == 1 and not self._tree.strayed and call.branch.task is not None:
             return False  # tasks begin in the order in which they were made
-        others = self._users[call.name] - {call.branch}
+        others = self._users[call.family] - {call.branch}
         return any(not one.ended or one.ended_at > call.branch.began_at for one in others)
 
     def free_number(self, call: Call) -> int | None:
         """The number of *call*, if a run that died has left it out."""
         number = self._numbers.get(call)
-        if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.name]):
+        if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.family]):
             return None
         return number
 

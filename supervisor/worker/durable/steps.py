@@ -20,7 +20,7 @@ import inspect
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 from uuid import UUID, uuid5
 
@@ -42,6 +42,7 @@ from supervisor.model.steps import (
     inside_step,
     round_of,
     undone_by,
+    undone_steps,
 )
 from supervisor.runtime.log import get_logger
 from supervisor.worker.durable import children, stored_errors, undoing
@@ -92,6 +93,8 @@ class WorkerSteps:
         self.in_background: list[tuple[Call, MessageTask]] = []
         """The messages that came to a task for which nothing waited."""
         self._names: set[str] = set()  # those that are checked
+        self._formers: dict[str, list[str]] = {}
+        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that has given it
         self._strangers: dict[Any, Branch] = {}
 
     # ---- what a handler calls
@@ -126,19 +129,44 @@ class WorkerSteps:
 
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
         """Let the steps *name* get what is stored under the names *formerly*."""
-        renames = self._tree.renames = self._tree.renames or {}
+        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+        formers = self._formers.setdefault(name, [])
         for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
-            self._checked(str(name)[:100], check_key, "formerly", former, MAX_STEP_NAME_BYTES)
-            if former in (name, TIMER, BRANCH_END) or former in self._names or renames.setdefault(former, name) != name:
-                self.refuse(name, f"its former name {former!r} is still in use: two steps cannot share what is stored")
+            self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
+            if former in (name, TIMER, BRANCH_END):
+                self.refuse(name, f"{former!r} cannot be its former name: the step or the journal uses it")
+            if former not in formers:
+                formers.append(former)
+        self._join_family(name)
+
+    def _names_of(self, name: str) -> list[str]:
+        """All names that the step *name* has had, the oldest first."""
+        return [*self._formers.get(name, ()), name]
+
+    def _join_family(self, name: str) -> None:
+        """Let steps that once had one name take their turns together, as they did then."""
+        names, renames = self._names_of(name), self._tree.renames or {}
+        users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
+        family = users[0]
+        counted_apart = name in self._names and renames.get(name, name) != family
+        for one, user in zip(names, users, strict=True):
+            if user != name and (counted_apart or self._names_of(user)[0] != names[0]):
+                self.refuse(
+                    name,
+                    f"{one!r} is a name or a former name of step {user!r} too, so it is unknown whose stored step is "
+                    "whose. Steps that share a name need the same oldest name, at each use: choose another name",
+                )
+        renames.update({one: family for one in names if one != family})
+        self._tree.renames = renames
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Take back a step of the job that this one follows."""
         return undoing.undo(self, finished, as_step)
 
-    def transaction(self, name: str) -> WorkerStepTransaction:
+    def transaction(self, name: str, timeout: Seconds | None = None) -> WorkerStepTransaction:
         """A transaction whose writes commit together with the step."""
-        return WorkerStepTransaction(self, self.new_call(name, "transaction"))
+        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
+        return WorkerStepTransaction(self, self.new_call(name, "transaction"), limit_s)
 
     def sleep(self, name: str, duration: Seconds) -> Any:
         """Go on after *duration*."""
@@ -225,7 +253,8 @@ class WorkerSteps:
         if name is None:
             self.refuse("step_key", "outside of a step, give the name of the step that comes next")
         branch = inside.branch if isinstance(inside, Call) else self._branch()
-        key = self._key(name, branch.lineage.name, branch.lineage.uses.get(name, 0) + 1)
+        turn = branch.lineage.uses.get(self._tree.family_of(name), 0) + 1
+        key = self._key(name, branch.lineage.name, turn)
         branch.keys = {**(branch.keys or {}), name: key}
         return key
 
@@ -233,22 +262,23 @@ class WorkerSteps:
         """The key of *call*, which has its stored step."""
         step = call.stored
         if step.origin is None:
-            return self._key(step.name, "", step.number)
+            return self._key(call.name, "", step.number)
         origin = Origin.read(step.origin)
-        return self._key(step.name, origin.branch, origin.turn)
+        return self._key(call.name, origin.branch, origin.turn)
 
     def _key(self, name: str, branch: str, turn: int) -> str:
         job = self.run.job
         round_ = round_of(job.headers)
         where = f"round {round_}{branch} " if round_ or branch else ""
-        names = [name]
-        if renames := self._tree.renames:  # a call that was lost may have used the key of the first name
-            name = renames.get(name, name)
-            names = [*(former for former in list(renames) if renames[former] == name), name]
-            name = names[0]
-        if follow_ups := [str(found) for one in names if (found := undone_by(job.headers, one)) is not None]:
+        names = self._names_of(name)  # a call that was lost may have used the key of the oldest one
+        undone = [undone_by(self._undone, one, branch, turn) for one in names]
+        if follow_ups := [str(one) for one in undone if one is not None]:
             where += f"undone by {' '.join(follow_ups)} "
-        return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {name} {turn}"))
+        return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+
+    @cached_property
+    def _undone(self) -> dict[str, Any]:
+        return undone_steps(self.run.job.headers)
 
     # ---- the end of the job in a transaction of the handler
 
@@ -354,7 +384,7 @@ class WorkerSteps:
             if name in (TIMER, BRANCH_END):
                 self.refuse(name, "the journal uses this name itself: choose another one")
             if self._tree.renames and name in self._tree.renames:
-                self.refuse(name, f"step {self._tree.renames[name]!r} has it as a former name: choose another one")
+                self._join_family(name)
             self._names.add(name)
         self._check_place(name)
         if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:

@@ -6,7 +6,7 @@
 Always true: if it is unknown whether the commit went through, the run ends, and the next one reads the answer.
 
 Elsewhere: the connection of a block that is left (db/connections/committed_step.py); what a run misses by that
-(skipped_block.py).
+(skipped_block.py); its timeout (block_limit.py).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable import stored_errors
+from supervisor.worker.durable.block_limit import BlockLimit
 from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
 from supervisor.worker.durable.origin import NO_DIGEST
@@ -51,10 +52,12 @@ class WorkerStepTransaction(HandlerTransaction):
         value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
     """
 
-    def __init__(self, steps: WorkerSteps, call: Call) -> None:
+    def __init__(self, steps: WorkerSteps, call: Call, timeout_s: float | None) -> None:
         super().__init__(steps.run, steps.offers.transactions)
         self._steps = steps
         self._call = call
+        self._timeout_s = timeout_s
+        self._limit: BlockLimit | None = None
         self._used = False
         self._began = 0.0
         self._accepted = False
@@ -65,16 +68,23 @@ class WorkerStepTransaction(HandlerTransaction):
         if not await self._steps.on_loop(self._next(), self._begin(sys._getframe(1))):
             return AsyncCommittedConnection.make()
         try:
-            return await super().__aenter__()
+            conn = await super().__aenter__()
         except BaseException as error:
             await self._steps.on_loop(self._call, self._end(error, entered=False))
             raise
+        if self._timeout_s is not None:
+            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
+            await self._limit.begin_on_loop()
+        return conn
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
+        late = None if self._limit is None else await self._limit.end_on_loop(error)
+        if late is not None:
+            kind, error, trace = type(late), late, late.__traceback__
         self._changes = self._watch.changes(failed=error is not None)
         try:
             caught = await super().__aexit__(kind, error, trace)
@@ -82,22 +92,31 @@ class WorkerStepTransaction(HandlerTransaction):
             await self._steps.on_loop(self._call, self._end(refused))
             raise
         await self._steps.on_loop(self._call, self._end(None if caught else error))
+        if late is not None:
+            raise late
         return caught
 
     def __enter__(self) -> Any:
         if not self._steps.in_thread(self._next(), self._begin(sys._getframe(1))):
             return CommittedConnection.make()
         try:
-            return super().__enter__()
+            conn = super().__enter__()
         except BaseException as error:
             self._steps.in_thread(self._call, self._end(error, entered=False))
             raise
+        if self._timeout_s is not None:
+            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
+            self._limit.begin_in_thread(conn)
+        return conn
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         if self._call.delivered:
             return self._skipped(error)
+        late = None if self._limit is None else self._limit.end_in_thread(error)
+        if late is not None:
+            kind, error, trace = type(late), late, late.__traceback__
         self._changes = self._watch.changes(failed=error is not None)
         try:
             caught = super().__exit__(kind, error, trace)
@@ -105,6 +124,8 @@ class WorkerStepTransaction(HandlerTransaction):
             self._steps.in_thread(self._call, self._end(refused))
             raise
         self._steps.in_thread(self._call, self._end(None if caught else error))
+        if late is not None:
+            raise late
         return caught
 
     def _next(self) -> Call:

@@ -117,7 +117,8 @@ class _Generator:
 
     def transaction_(self, place):
         self.steps += place.times
-        return self.node("transaction", name=self.name(), fails=self.fails(place))
+        limited = not self.previous and self.steps % 4 == 0
+        return self.node("transaction", name=self.name(), fails=self.fails(place), limited=limited)
 
     def again_(self, place):
         self.steps += 2 * place.times

@@ -158,7 +158,7 @@ class _Job:
     def undo(self, finished, *arguments, **options):
         return self.step(finished.name, *arguments, **options)
 
-    def step_transaction(self, name):
+    def step_transaction(self, name, timeout=None):
         return _Transaction(self.rows)
 
     async def sleep(self, name, seconds):

@@ -129,7 +129,8 @@ class _Writer:
 
     def transaction_(self, node, at, fails=None):
         step, label = f"step{node.number}", at.label(node)
-        self.line(f"{step} = job.step_transaction({self.name(node, at)})")
+        limit = ", timeout=LONG" if node["limited"] else ""
+        self.line(f"{step} = job.step_transaction({self.name(node, at)}{limit})")
         with self.suite(f"{self.async_}with {step} as conn:"):
             self.line(f"{self.await_}conn.execute(INSERT, [w.trial, {label}, {at.x}])")
             self.line(f"{step}.value = w.wrote({label}, {at.x}, {fails or _fails(node) or 0})")

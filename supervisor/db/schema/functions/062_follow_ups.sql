@@ -32,20 +32,21 @@ $fn$;
 --
 -- Values   stay texts, since jsonb would reorder keys and cannot hold a NUL. Encrypted ones are objects, so that a change
 --          of the key finds them.
+-- Origins  are for step_undone.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 begin
-    if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.value::text), 0))
+    if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0))
           from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction')) > p_room then
         return '{"steps": null}';
     end if;
     return (select jsonb_build_object(
                 'steps', coalesce(jsonb_agg(jsonb_build_object(
-                    'name', s.name, 'number', s.number,
+                    'name', s.name, 'number', s.number, 'origin', s.origin,
                     'stored', case when s.value::text ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then s.value::jsonb
                                    else to_jsonb(coalesce(s.value::text, 'null')) end)
                     order by s.ended_at, s.place) filter (where s.state = 'done'), '[]'),
-                'unfinished', coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'number', s.number)
+                'unfinished', coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin)
                     order by s.place) filter (where s.state <> 'done' and s.kind = 'step'), '[]'))
               from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction'));
 end
@@ -138,13 +139,20 @@ $fn$;
 --
 -- The job forgets that step, and each one that began after the handler had its outcome: only these can depend on it. So
 -- a retry runs them again. It is not stored when a step was cancelled, nor when release 0.2.0 saw one, so there its start
--- counts. Steps of that name get new keys, because a provider would answer the old key with what was undone.
+-- counts.
+-- Keys     The step gets a new key, because a provider would answer the old one with what was undone. All others keep
+--          theirs, so the header names the step as its key does: by its turn and its branch (`undone_by` in
+--          model/steps.py). If it was forgotten with an earlier one, the follow-up's payload has these. Only if they are
+--          unknown do all steps of its name get new keys.
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
     v_headers jsonb;
+    v_origin  jsonb;
+    v_use     text;
+    v_undone  jsonb;
 begin
     for attempt in 1..3 loop  -- a retry or a cancel may move the row meanwhile
         select d.headers into v_headers from {schema}.dead_letter d where d.id = p_id for update;
@@ -155,7 +163,19 @@ begin
     if v_headers -> {follow_up_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
         return false;
     end if;
-    v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, p_follow_up));
+    v_origin := coalesce(
+        (select coalesce(to_jsonb(s.origin), 'null') from {schema}.step s where (s.job_id, s.name, s.number) = (p_id, p_name, p_number)),
+        (select jsonb_path_query_first(jsonb_build_array(e.value -> 'steps', e.value -> 'unfinished'),
+                                       '$[*][*] ? (@.name == $name && @.number == $number).origin',
+                                       jsonb_build_object('name', p_name, 'number', p_number))
+           from {schema}.job f, jsonb_each(f.payload) e where f.id = p_follow_up and e.value -> 'id' = to_jsonb(p_id) limit 1));
+    v_use := case when v_origin = 'null' then p_number || ' '  -- of release 0.2.0
+                  else array_to_string(regexp_match(v_origin #>> '{}', '^([1-9][0-9]*) [^ ]* [^ ]* (.*)$'), ' ') end;
+    v_undone := v_headers -> {undone_header} -> p_name;
+    v_undone := case when v_use is null then to_jsonb(p_follow_up)
+                     else case jsonb_typeof(v_undone) when 'object' then v_undone when 'number' then jsonb_build_object('all', v_undone)
+                                                      else '{}' end || jsonb_build_object(v_use, p_follow_up) end;
+    v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, v_undone));
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
     perform {schema}.forget_from(p_id, s.place, case when s.origin is null or s.seen = 0 then s.place else s.seen end)
