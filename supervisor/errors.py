@@ -683,7 +683,7 @@ class HandlersFailed(SupervisorError):
 
 
 class ServiceNotReady(SupervisorError):
-    """A service that an application starts cannot run jobs, or could not in time. The text says why."""
+    """A supervisor that an application starts cannot run jobs, or could not in time. The text says why."""
 
 
 class BrokerRefused(SupervisorError):

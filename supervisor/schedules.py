@@ -1,4 +1,4 @@
-"""Add schedules while the service runs, list all entries with their next runs, and give commands for them.
+"""Add schedules while supervisors run, list all entries with their next runs, and give commands for them.
 
 This is the public path. The code is in control/schedules.py.
 """

@@ -15,35 +15,35 @@ _DEFAULTS: Final = {"processes": 1, "health_port": "off", "drain_timeout_s": 5.0
 
 
 def supervisor_service(*, migrate: bool = False, start_timeout_s: float = 30.0, **settings: Any) -> ApplicationService:
-    """Run a small service while an application runs.
+    """Run a small supervisor while an application runs.
 
     Use it in the application's lifespan: ``async with supervisor_service():`` around the ``yield``. In a sync
     application use ``with``. The block begins when the workers take jobs, and ends when running jobs have ended.
 
-    If a server starts several processes of the application, one of them runs the service.
+    If a server starts several processes of the application, one of them runs the supervisor.
 
-    Ctrl-C and SIGTERM go to the application only, and the service logs to its stderr. If the application is killed,
-    the service lets running jobs finish and ends. If the service is killed, it is started again.
+    Ctrl-C and SIGTERM go to the application only, and the supervisor logs to its stderr. If the application is killed,
+    the supervisor lets running jobs finish and ends. If the supervisor is killed, it is started again.
 
-    `uvicorn --reload` restarts the service with the application. The start fails if the database cannot be reached
+    `uvicorn --reload` restarts the supervisor with the application. The start fails if the database cannot be reached
     within *start_timeout_s*.
 
     Args:
         migrate: Create or upgrade the schema first, as `supervisor run --migrate` does.
         start_timeout_s: How long the start may take.
-        settings: Settings of the service by name, such as ``handlers="shop.jobs"`` or ``queues="mail"``. The others
+        settings: Settings of the supervisor by name, such as ``handlers="shop.jobs"`` or ``queues="mail"``. The others
             are read from SUPERVISOR_* variables. If neither sets them, there is one worker, no health server, and
             running jobs have 5 seconds to finish.
 
     Raises:
-        SupervisorError: On entry, if the service cannot start. The text says why. It is SettingsInvalid,
+        SupervisorError: On entry, if the supervisor cannot start. The text says why. It is SettingsInvalid,
             HandlersFailed, SchemaMissing, CitusUnsupported, PlatformUnsupported or ServiceNotReady.
     """
     return ApplicationService(settings, migrate=migrate, start_timeout_s=start_timeout_s)
 
 
 class ApplicationService:
-    """The service of one application. Make it with `supervisor_service`.
+    """The supervisor of one application. Make it with `supervisor_service`.
 
     Attributes:
         database_url: The address of its database, inside the block. Without SUPERVISOR_DATABASE_URL it is that of the

@@ -7,7 +7,7 @@ from supervisor.runtime.platform.windows import refuse_on_windows
 
 
 def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
-    """Run 500 jobs on the real service, kill a worker, stop the service in the middle, and check every figure."""
+    """Run 500 jobs on a real supervisor, kill a worker, stop the supervisor in the middle, and check every figure."""
     refuse_on_windows("the service")
     from supervisor.cli import output
     from supervisor.cli.common import load

@@ -25,15 +25,15 @@ _MARGIN_S = 10.0
 
 
 def drain(
-    wait: Annotated[bool, typer.Option("--wait", help="Return only when the service has drained.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Return only when the supervisor has drained.")] = False,
     timeout: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="Wait at most this long (default: the drain timeout + 10).")
     ] = None,
-    pid: Annotated[int | None, typer.Option(help="The service to drain, if several run here.")] = None,
+    pid: Annotated[int | None, typer.Option(help="The supervisor to drain, if several run here.")] = None,
     run_dir: RunDir = None,
     as_json: Json = False,
 ) -> None:
-    """Let the service on this machine finish its running jobs and claim no new ones. SIGTERM then ends it."""
+    """Let the supervisor on this machine finish its running jobs and claim no new ones. SIGTERM then ends it."""
     import signal
 
     from supervisor.cli import output

@@ -65,7 +65,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
 
 
 def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Encrypt everything that another key has encrypted with the first key. Services may go on meanwhile.
+    """Encrypt everything that another key has encrypted with the first key. Supervisors may go on meanwhile.
 
     You can interrupt the command and repeat it. It refuses to begin while a supervisor encrypts with another key. If a
     value still needs another key at the end, it says where and exits with 1. Values that are not encrypted stay so.

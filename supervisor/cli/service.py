@@ -58,7 +58,7 @@ def run(
         str | None, typer.Option(metavar="TIME", help="Exit when there was nothing to do for this long, such as 10s.")
     ] = None,
 ) -> None:
-    """Run the service until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md.
+    """Run a supervisor until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md.
 
     --reload watches the current directory and the locations of your handlers, except virtual environments and hidden
     directories. Running jobs have 2 s to finish, unless you set SUPERVISOR_DRAIN_TIMEOUT_S. If the first import fails,

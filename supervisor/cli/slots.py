@@ -18,7 +18,7 @@ def slots(
     reset: Annotated[bool, typer.Option("--reset", help="Go back to SUPERVISOR_CONCURRENCY.")] = False,
     name: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Only services of this name (default: all).", show_default=False),
+        typer.Option(metavar="NAME", help="Only supervisors of this name (default: all).", show_default=False),
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,

@@ -68,7 +68,7 @@ def try_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Run one job here, without a service: breakpoint() works. Its transactions are rolled back unless you --commit.
+    """Run one job here, without a supervisor: breakpoint() works. Its transactions roll back unless you --commit.
 
     The job gets one attempt. Hooks and middleware are called, but log lines and progress are not stored. The command
     waits for up to 10 s. A longer wait of the job ends it, unless you give --skip-waits. The handler runs again

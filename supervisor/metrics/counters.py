@@ -118,7 +118,7 @@ class Metrics:
             "one.",
             "state",
         )
-        self.listening = gauge("listening", "1 while LISTEN works, 0 while the service polls for jobs.")
+        self.listening = gauge("listening", "1 while LISTEN works, 0 while the supervisor polls for jobs.")
         self.notices = counter("notices_total", "Notifications received.")
         self.polls = counter("polls_total", "Polls for due jobs that were not caused by a notification.")
         self.poll_interval_seconds = gauge(
@@ -142,7 +142,7 @@ class Metrics:
             "outcome",
         )
         self.consumers = gauge(
-            "consumers", "Consumers of events in this service, by state of their broker: up or down.", "broker"
+            "consumers", "Consumers of events in this supervisor, by state of their broker: up or down.", "broker"
         )
         self.schedule_fired = counter(
             "schedule_fired_total", "Ticks of cron entries that this supervisor has fired.", "kind"
@@ -169,7 +169,7 @@ class Metrics:
             "waited for a lock. The last two are tried again.",
             "outcome",
         )
-        self.errors = counter("errors_total", "Errors of the service itself, by where they occurred.", "where")
+        self.errors = counter("errors_total", "Errors of the supervisor itself, by where they occurred.", "where")
         self.log_lines_dropped = counter(
             "log_lines_dropped_total", "Log lines dropped because their reader was too slow."
         )

@@ -30,16 +30,16 @@ _OF_SERVICE: Final = (
     ("build_info", "Always 1. The label is the running version.", ("version",)),
     ("ready", "1 while /readyz succeeds: jobs can be run."),
     ("degraded", "1 while something does not work as it should. The reasons are those of /readyz.", ("reason",)),
-    ("database_up", "1 while the service's statements reach the database."),
+    ("database_up", "1 while the supervisor's statements reach the database."),
     ("lease_renewal_age_seconds", "Time since the workers' leases were last renewed."),
     (
         "part_success_age_seconds",
-        "Time since this part of the service last succeeded. It also grows while the part has nothing to do.",
+        "Time since this part of the supervisor last succeeded. It also grows while the part has nothing to do.",
         ("part",),
     ),
     (
         "part_trying_seconds",
-        "How long this part of the service has been trying without success. 0 while it succeeds or has nothing "
+        "How long this part of the supervisor has been trying without success. 0 while it succeeds or has nothing "
         "to do. docs/operations.md lists the parts.",
         ("part",),
     ),
@@ -115,7 +115,7 @@ _OF_DATABASE: Final = (
     (
         "failed_jobs",
         "Jobs by the class of their last error, and what became of them: dead, or retried within a week. The first 20 "
-        "classes that the service meets have series of their own. Counting stops at 10,000 for each failure.",
+        "classes that the supervisor meets have series of their own. Counting stops at 10,000 for each failure.",
         ("error", "status"),
     ),
     (
@@ -177,7 +177,7 @@ _OF_DATABASE: Final = (
     (
         "oldest_snapshot_seconds",
         "Age of the oldest transaction that keeps vacuum from removing dead rows, by owner: supervisor (this "
-        "service), session, standby, prepared. 0 if there is none. supervisor doctor and the log name the "
+        "one), session, standby, prepared. 0 if there is none. supervisor doctor and the log name the "
         "transaction.",
         ("owner",),
     ),

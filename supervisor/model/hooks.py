@@ -201,7 +201,7 @@ def on_worker_start(
 
     The function may be plain or async. If it yields once, what it yields is the value, and the rest runs when the
     worker stops. Hooks run one after the other, in the order of their declaration. If one raises, the worker does not
-    start; the service logs why and tries again.
+    start; the supervisor logs why and tries again.
 
     If several tries fail and no worker has ever started, the supervisor exits. A plain function may block. Context
     variables that it sets are visible in all jobs of the worker, except Flask's application context.

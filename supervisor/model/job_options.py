@@ -60,10 +60,10 @@ class Enqueued(NamedTuple):
 
 
 class EnqueuedBatch(NamedTuple):
-    """The answer to a batch.
+    """The answer of `enqueue_batch`.
 
     Attributes:
-        jobs: The jobs of the batch, in the given order.
+        jobs: The jobs that it was given, in the same order.
         then: The job that runs when all of them have ended.
     """
 

@@ -21,7 +21,7 @@ def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
 
     Args:
         what: "run": they stay if this run is stopped, and end with the worker. That suits a helper that later jobs use
-            too. "worker": the service never ends them.
+            too. "worker": the supervisor never ends them.
     """
     if what not in ("run", "worker"):
         raise ValueError(f'outlive({what!r}): a program can outlive the "run" or the "worker"')

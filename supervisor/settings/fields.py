@@ -60,7 +60,7 @@ def _computed(meaning: str, factory: Any, says: str, **rest: Any) -> Any:
 
 
 class Fields(BaseSettings):
-    """All settings of a service, each checked on its own."""
+    """All settings of a supervisor, each checked on its own."""
 
     model_config: ClassVar[SettingsConfigDict] = SettingsConfigDict(
         env_prefix=PREFIX,
@@ -144,9 +144,9 @@ class Fields(BaseSettings):
         le=10,
     )
     connect_timeout_s: Patience = _setting("How long opening a connection may take.", 5.0)
-    statement_timeout_s: Patience = _setting("How long one statement of the service may take.", 15.0)
+    statement_timeout_s: Patience = _setting("How long one statement of the supervisor may take.", 15.0)
     wake: bool = _setting(
-        "Wake workers by `LISTEN` and `NOTIFY`. If off, the service polls for jobs. If off in all services, "
+        "Wake workers by `LISTEN` and `NOTIFY`. If off, the supervisor polls for jobs. If off in all supervisors, "
         "enqueueing sends no notifications.",
         True,
     )
@@ -202,7 +202,7 @@ class Fields(BaseSettings):
     renew_every_s: Annotated[float, Field(ge=0.01, le=122 * 86400, allow_inf_nan=False)] = _computed(
         "How often leases are renewed.", lambda data: data.get("lease_s", 30.0) / 3, "a third of `SUPERVISOR_LEASE_S`"
     )
-    reap_every_s: SecondsSetting = _setting("How often the service looks for expired leases.", 1.0)
+    reap_every_s: SecondsSetting = _setting("How often the supervisor looks for expired leases.", 1.0)
     fence: bool = _setting(
         "If a lease cannot be renewed, stop its running jobs before another worker may take them.", True
     )
@@ -212,8 +212,8 @@ class Fields(BaseSettings):
         "How long running jobs may continue after SIGTERM. The grace period of your platform must be longer.", 25.0
     )
     application_service: bool = _setting(
-        "Whether [`supervisor_service`](fastapi.md#the-service-in-the-lifespan) starts a service in an application. "
-        "Turn it off for tests, and where `supervisor run` runs the jobs.",
+        "Whether [`supervisor_service`](fastapi.md#a-supervisor-in-the-lifespan) starts a supervisor in an "
+        "application. Turn it off for tests, and where `supervisor run` runs the jobs.",
         True,
     )
     until_idle_s: SecondsSetting | None = _setting(
@@ -224,7 +224,7 @@ class Fields(BaseSettings):
     )
     termination_grace_s: SecondsSetting | None = _setting(
         "Grace period of your platform: the time between its stop signal and its kill. If it is set and too short, "
-        "the service warns at its start.",
+        "the supervisor warns at its start.",
         None,
         says="not known",
     )
@@ -275,14 +275,14 @@ class Fields(BaseSettings):
     )
     keep_payload: bool = _setting("Keep the payloads of jobs in the history.", False)
     vacuum_rows: int = _setting(
-        "The service vacuums a table when its dead rows exceed this number plus a tenth of its live rows, at most "
+        "The supervisor vacuums a table when its dead rows exceed this number plus a tenth of its live rows, at most "
         "every ten seconds. `0` leaves this to autovacuum.",
         100_000,
         ge=0,
         le=1_000_000_000,
     )
     rebuild_indexes_mb: int = _setting(
-        "The service rebuilds an index of its own tables when the index is larger than this and more than half of "
+        "The supervisor rebuilds an index of its own tables when the index is larger than this and more than half of "
         "it is bloat. It rebuilds one index at a time, while jobs run. `0` turns this off.",
         64,
         ge=0,
@@ -347,12 +347,12 @@ class Fields(BaseSettings):
 
     # Monitoring
     name: str = _computed(
-        "Name of this service in logs and views. `supervisor slots --name` selects services by it.",
+        "Name of this supervisor in logs and views. `supervisor slots --name` selects supervisors by it.",
         socket.gethostname,
         "the host's name",
     )
     health_host: str = _setting(
-        "Address on which the service serves `/metrics`, `/livez` and `/readyz`.", "127.0.0.1", min_length=1
+        "Address on which the supervisor serves `/metrics`, `/livez` and `/readyz`.", "127.0.0.1", min_length=1
     )
     health_port: Annotated[int, Field(ge=0, le=65535)] | None = _setting(
         "Port of `/metrics`, `/livez` and `/readyz`. `0` or `off` turns them off; `auto` picks a free port and "
@@ -396,7 +396,7 @@ class Fields(BaseSettings):
         pattern=r"^(/[A-Za-z0-9._~-]+)*$",
     )
     watch_every_s: SecondsSetting = _setting(
-        "How often the service reads the queues' figures for `/metrics`. It reads the figures of tables six times "
+        "How often the supervisor reads the queues' figures for `/metrics`. It reads the figures of tables six times "
         "less often.",
         10.0,
     )
@@ -425,7 +425,7 @@ class Fields(BaseSettings):
         "How the spans of a job's runs refer to the span that enqueued the job: `link` or `parent`.", "link"
     )
     run_dir: Path = _computed(
-        "Directory for the sockets and metric files of the running service.",
+        "Directory for the sockets and metric files of the running supervisor.",
         runtime_dir,
         "`$XDG_RUNTIME_DIR/supervisor`, or a directory in the temporary directory",
     )

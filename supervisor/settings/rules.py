@@ -44,7 +44,7 @@ LEAST_TOKEN: Final = 16
 
 
 class Settings(Fields):
-    """All settings of a service. Create it with `Settings.load`."""
+    """All settings of a supervisor. Create it with `Settings.load`."""
 
     # The files from which addresses were read. Each new connection reads them again, in workers too.
     _files: dict[str, str] = PrivateAttr(default_factory=dict)

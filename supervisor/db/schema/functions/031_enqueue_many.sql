@@ -411,7 +411,7 @@ $fn$;
 --
 -- Params   jobs: as for enqueue_many; may be empty. callback: the job that runs last, in the same form. Its
 --          after_failed is `run` unless it is set. It also waits for the jobs in its own after. parents: ids of jobs of
---          the batch that were added earlier, any number.
+--          the group that were added earlier, any number.
 -- Returns  one row per element of jobs, as enqueue_many, and one row with ord 0 for the callback.
 -- Rights   as enqueue.
 create or replace function {schema}.enqueue_batch(jobs jsonb, callback jsonb, parents bigint[] default '{}')

@@ -1,12 +1,12 @@
 -- set_slots: change how many jobs each worker runs at a time, without a restart. A command of operators:
 --
---     select * from supervisor.set_slots(20);                         -- all running services
---     select * from supervisor.set_slots(5, service => 'batch-1');    -- those with this name
+--     select * from supervisor.set_slots(20);                         -- all running supervisors
+--     select * from supervisor.set_slots(5, service => 'reports');    -- those with this name
 --
 -- Params   slots: 1 to 1000; null: as their settings say. service: a SUPERVISOR_NAME; null: all.
--- Returns  the names of the services that get the new value.
--- When     at the commit. It lasts until the service ends. Fewer slots interrupt no job.
--- Sends    one notification, which cancels job 0 for older releases. If it is lost, services learn it from their next
+-- Returns  the names of the supervisors that get the new value.
+-- When     at the commit. It lasts until the supervisor ends. Fewer slots interrupt no job.
+-- Sends    one notification, which cancels job 0 for older releases. If it is lost, supervisors learn it from their next
 --          heartbeat.
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.set_slots(slots integer, service text default null) returns setof text
