@@ -14,7 +14,6 @@ Elsewhere: hiding passwords (runtime/log.py); storing (worker/log_store.py).
 import itertools
 import json
 import time
-from collections import deque
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from json.encoder import encode_basestring_ascii
@@ -23,6 +22,7 @@ from typing import Any, Final, NamedTuple
 MOST_LINES: Final = 200
 MOST_BYTES: Final = 64 * 1024
 LEAST_BYTES: Final = 4 * 1024
+_HALF: Final = MOST_LINES // 2
 
 
 class LogLine(NamedTuple):
@@ -46,26 +46,24 @@ class LogLine(NamedTuple):
 class Excerpt:
     """Collects the lines of one run. Its text has at most *most_bytes*, and one line a quarter of them."""
 
-    __slots__ = ("_first", "_last", "_most_bytes", "_numbers")
+    __slots__ = ("_lines", "_most_bytes", "_numbers")
 
     def __init__(self, most_bytes: int = MOST_BYTES) -> None:
         self._most_bytes = most_bytes
         self._numbers = itertools.count(1)
-        self._first: list[tuple[int, str]] = []
-        self._last: deque[tuple[int, str]] = deque(maxlen=MOST_LINES // 2)
+        self._lines: dict[int, tuple[int, str]] = {}  # by place; the later half of the places is used in turns
 
     def add(self, line: Mapping[str, Any]) -> None:
         """Add a line of the log, whose values are JSON data."""
         number = next(self._numbers)
-        kept = self._first if number <= MOST_LINES // 2 else self._last
-        kept.append((number, _written(number, line, self._most_bytes // 4)))
+        place = number if number <= _HALF else -(number % _HALF)
+        self._lines[place] = number, _written(number, line, self._most_bytes // 4)
 
     def text(self) -> tuple[int, str]:
         """How many lines were added, and those that are kept as a JSON array."""
-        if len(self._first) == 1:  # most runs log one line
-            number, text = self._first[0]
-            return number, f"[{text}]"
-        lines = sorted([*self._first, *self._last.copy()])
+        lines = sorted(self._lines.copy().values())
+        if len(lines) == 1:  # most runs log one line
+            return lines[0][0], f"[{lines[0][1]}]"
         texts = [text for _, text in lines]
         first = _fitting(texts, self._most_bytes // 2)
         last = _fitting(reversed(texts[len(first) :]), self._most_bytes - len(",".join(first)) - 2)
@@ -86,8 +84,9 @@ def _fitting(texts: Iterable[str], room: int) -> list[str]:
 def _written(number: int, line: Mapping[str, Any], most_bytes: int) -> str:
     """A line as JSON of at most *most_bytes*. If it is longer, its parts are cut until it fits."""
     fields = dict(line)
-    fields.pop("timestamp", None)
-    texts = [str(fields.pop(name, "")) for name in ("level", "logger", "event", "exception")]
+    take = fields.pop
+    take("timestamp", None)
+    texts = str(take("level", "")), str(take("logger", "")), str(take("event", "")), str(take("exception", ""))
     head = f"{number}, {time.time_ns() // 1_000_000}e-3"
     written, chars = _array(head, texts, fields), most_bytes
     if len(written) > most_bytes:

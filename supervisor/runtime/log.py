@@ -34,6 +34,8 @@ import time
 from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import Context, ContextVar
 from functools import lru_cache
+from itertools import compress
+from json.encoder import c_make_encoder, encode_basestring  # type: ignore[attr-defined]
 from typing import Any, Final, Literal, TextIO
 
 from supervisor.runtime.console_line import ConsoleLine
@@ -248,12 +250,13 @@ def _plain(value: Any) -> str:
 
 def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:
     try:
-        return _encode(fields)
+        return "".join(_json_parts(fields, 0))
     except ValueError:  # JSON has no NaN and no Infinity, so they become texts
-        return _encode(json.loads(json.dumps(fields, default=_plain), parse_constant=str))
+        return "".join(_json_parts(json.loads(json.dumps(fields, default=_plain), parse_constant=str), 0))
 
 
-_encode = json.JSONEncoder(default=_plain, ensure_ascii=False, allow_nan=False).encode
+# What `json.dumps(fields, default=_plain, ensure_ascii=False, allow_nan=False)` would build again for each line.
+_json_parts = c_make_encoder(None, _plain, encode_basestring, None, ": ", ", ", False, False, False)
 _lines: LogWriter | None = None
 _least = logging.INFO
 _renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_json
@@ -274,6 +277,12 @@ class _Sink:
 
 
 class _StandardLibrary(logging.Handler):
+    def handle(self, record: logging.LogRecord) -> bool:
+        if self.filters:
+            return super().handle(record)
+        self.emit(record)  # it needs no lock
+        return True
+
     def emit(self, record: logging.LogRecord) -> None:
         fields: dict[str, Any] = {"event": record.msg, "level": record.levelname.lower(), "logger": record.name}
         try:
@@ -334,10 +343,20 @@ def _second(since_epoch: int) -> str:
 
 def _harmless(fields: Mapping[str, Any]) -> bool:
     """Whether `_clean` would change none of *fields*. Most lines are like that, and one look at all texts shows it."""
-    if not _SCALARS.issuperset(map(type, fields.values())) or not SECRET_KEYWORDS.isdisjoint(fields):
+    values = fields.values()
+    is_text = _texts_among(tuple(fields), tuple(map(type, values)))
+    if is_text is None:
         return False
-    texts = "\n".join([value for value in fields.values() if type(value) is str])
-    return len(texts) <= MAX_TEXT and not may_hold_password(texts) and "".join(map(str, fields)).isidentifier()
+    texts = "\n".join(compress(values, is_text))
+    return len(texts) <= MAX_TEXT and not may_hold_password(texts)
+
+
+@lru_cache(maxsize=256)
+def _texts_among(names: tuple[object, ...], types: tuple[type, ...]) -> tuple[bool, ...] | None:
+    """Which fields of a line of this form are texts. None if a name or a type alone calls for `_clean`."""
+    if _SCALARS.issuperset(types) and SECRET_KEYWORDS.isdisjoint(names) and "".join(map(str, names)).isidentifier():
+        return tuple(one is str for one in types)
+    return None
 
 
 def _name(key: object) -> str:

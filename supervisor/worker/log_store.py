@@ -41,8 +41,11 @@ class _Call:
 
     def __init__(self, runs: Sequence[Run]) -> None:
         self.runs = runs
-        self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
-        self.shared = SharedCall(secrets.randbits(63), tuple(run.job.id for run in runs)) if len(runs) > 1 else None
+        if len(runs) == 1:
+            self.excerpt, self.shared = Excerpt(), None
+        else:
+            self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
+            self.shared = SharedCall(secrets.randbits(63), tuple(run.job.id for run in runs))
         self.changed = False
         self.due = 0.0
 
@@ -111,39 +114,41 @@ class LogStore:
             if call.changed and (ended or now >= call.due):
                 call.changed = False  # first: a thread may add a line at any moment
                 logged, lines = call.excerpt.text()
-                call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
+                if not ended:
+                    call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
                 for run in call.runs:
-                    self._add(LogNote(*run.key, run.job.attempt, logged, lines, call.shared))
+                    job = run.job
+                    self._add(run.key, LogNote(job.id, job.token, job.attempt, logged, lines, call.shared))
 
-    def _add(self, note: LogNote) -> None:
-        self._remove((note.id, note.token))
-        self._waiting[note.id, note.token] = note
+    def _add(self, key: RunKey, note: LogNote) -> None:
+        if key in self._waiting:
+            self._remove(key)
+        self._waiting[key] = note
         self._waiting_bytes += _size(note)
         while self._waiting_bytes > _WAITING_BYTES:
             self._remove(next(iter(self._waiting)))
             self._dropped += 1
 
     def _remove(self, key: RunKey) -> None:
-        if (note := self._waiting.pop(key, None)) is not None:
-            self._waiting_bytes -= _size(note)
+        self._waiting_bytes -= _size(self._waiting.pop(key))
 
     async def _send(self) -> None:
         while notes := self._oldest():
             try:
-                await self._link.call(partial(self._store, notes=notes))
+                await self._link.call(partial(self._store, notes=list(notes.values())))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._again_at = time.monotonic() + _EVERY_S
                 self._repeats.tell(log.warning, "job_logs.delayed", reason=first_line(error), runs=len(self._waiting))
                 return
-            for note in notes:
-                if self._waiting.get((note.id, note.token)) is note:  # else the run has logged more meanwhile
-                    self._remove((note.id, note.token))
+            for key, note in notes.items():
+                if self._waiting.get(key) is note:  # else the run has logged more meanwhile
+                    self._remove(key)
 
-    def _oldest(self) -> list[LogNote]:
+    def _oldest(self) -> dict[RunKey, LogNote]:
         """The notes of the next statement."""
-        notes, room = [], _STATEMENT_BYTES
-        for note in self._waiting.values():
-            notes.append(note)
+        notes, room = {}, _STATEMENT_BYTES
+        for key, note in self._waiting.items():
+            notes[key] = note
             if (room := room - _size(note)) <= 0:
                 break
         return notes

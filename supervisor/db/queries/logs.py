@@ -56,8 +56,9 @@ class RunLog(NamedTuple):
 async def store_logs(
     conn: AsyncConnection[Any], schema: str, notes: Sequence[LogNote], *, worker: str, for_s: float
 ) -> None:
-    """Store *notes* for *for_s* seconds, encrypted if this process has keys. It may be sent again."""
-    calls = {note.call.id: note.call.jobs for note in notes if note.call is not None}
+    """Store *notes*, at least one, for *for_s* seconds, encrypted if this process has keys. It may be sent again."""
+    ids, tokens, attempts, logged, lines, shared = zip(*notes, strict=True)
+    calls = dict(filter(None, shared))
     await rows(
         conn,
         schema,
@@ -65,12 +66,12 @@ async def store_logs(
         worker=worker,
         for_s=for_s,
         most=MOST_RUNS,
-        ids=numbers(note.id for note in notes),
-        claims=numbers(note.token for note in notes),
-        attempts=numbers(note.attempt for note in notes),
-        logged=numbers(note.logged for note in notes),
-        lines=quoted(seal(note.lines) for note in notes),
-        calls=numbers(note.call and note.call.id for note in notes),
+        ids=numbers(ids),
+        claims=numbers(tokens),
+        attempts=numbers(attempts),
+        logged=numbers(logged),
+        lines=quoted(map(seal, lines)),
+        calls=numbers(call and call.id for call in shared) if calls else None,
         members=numbers(job for jobs in calls.values() for job in jobs),
         member_calls=numbers(call for call, jobs in calls.items() for _ in jobs),
     )
