@@ -16,7 +16,7 @@ from asyncpg.exceptions import InterfaceError
 from asyncpg.pool import PoolConnectionProxy
 
 from supervisor.adapters.base import IN_TRANSACTION, AsyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten, keeps_session
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
@@ -43,6 +43,7 @@ class AsyncpgAdapter(AsyncAdapter):
     def __init__(self, conn: Any) -> None:
         self._conn = conn
         self._news = asyncio.Event()
+        self._listens = self._added = False
 
     @property
     def driver(self) -> Any:
@@ -68,19 +69,32 @@ class AsyncpgAdapter(AsyncAdapter):
         block: AbstractAsyncContextManager[Any] = self.by_hand() if self.in_transaction else self._conn.transaction()
         return block
 
-    async def _take_driver(self, instruction: DriverInstruction) -> None:
+    async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         match instruction:
             case Listen(channel):
-                await self._conn.add_listener(channel, self._heard)
+                address = getattr(self._conn, "_addr", "")  # a path, or a host and a port
+                host, port = address if isinstance(address, tuple) else (address, 0)
+                [(self._listens,)] = await self.fetch(keeps_session(self._conn.get_server_pid(), host, port))
+                if self._listens:
+                    await self._conn.add_listener(channel, self._heard)
+                self._added = self._listens
+                return self._listens
             case AwaitNotification(seconds):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._news.wait()
                 self._news.clear()
             case Unlisten(channel):
-                await self._conn.remove_listener(channel, self._heard)
+                try:
+                    await self._conn.remove_listener(channel, self._heard)
+                    if self._listens and not self._added:  # the driver does not know that the server may listen
+                        await self._conn.execute(f'unlisten "{channel}"')
+                except BaseException:
+                    self._conn.terminate()
+                    raise
             case _:
                 await super()._take_driver(instruction)
+        return None
 
     def _heard(self, *_: object) -> None:
         self._news.set()

@@ -10,13 +10,14 @@ Elsewhere: operations (operation.py); how the adapter for a connection is found 
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
-from supervisor.adapters.operation import Block, Statement, drive, drive_async
+from supervisor.adapters.operation import Block, Finally, Statement, drive, drive_async
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
@@ -26,6 +27,8 @@ T = TypeVar("T")
 
 #: A jsonb value can hold 256 MB. A statement of a bulk holds at most half of that.
 MAX_DOCUMENT_BYTES: Final = 128 * 1024 * 1024
+
+_FINALLY_S: Final = 5.0
 
 IN_TRANSACTION: Final = (
     "the connection is in a transaction: a job enqueued in it runs when it has been committed, so this would wait for "
@@ -121,7 +124,7 @@ class SyncAdapter(Adapter):
         An exception undoes the writes of the block and is raised again.
         """
 
-    def _take_driver(self, instruction: DriverInstruction) -> None:
+    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         """Carry out an instruction that only some drivers support."""
         raise NotImplementedError(type(instruction).__name__)
 
@@ -136,6 +139,8 @@ class SyncAdapter(Adapter):
             except UnicodeEncodeError as error:
                 _refuse_character(error)
                 raise
+        if isinstance(instruction, Finally):
+            return self.run(instruction.operation)
         if not isinstance(instruction, Block):
             return self._take_driver(instruction)
         with self._guard():
@@ -174,7 +179,7 @@ class AsyncAdapter(Adapter):
     def block(self) -> AbstractAsyncContextManager[Any]:
         """See SyncAdapter.block."""
 
-    async def _take_driver(self, instruction: DriverInstruction) -> None:
+    async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         """See SyncAdapter._take_driver."""
         raise NotImplementedError(type(instruction).__name__)
 
@@ -201,10 +206,31 @@ class AsyncAdapter(Adapter):
             except UnicodeEncodeError as error:
                 _refuse_character(error)
                 raise
+        if isinstance(instruction, Finally):
+            return await _to_its_end(self.run(instruction.operation))
         if not isinstance(instruction, Block):
             return await self._take_driver(instruction)
         async with self.block():
             return await self.run(instruction.operation)
+
+
+async def _to_its_end(work: Coroutine[Any, Any, None]) -> None:
+    """Await *work*, and raise a cancellation only afterwards. A server that does not answer is not waited for long."""
+    task, cancelled = asyncio.Task(work), None  # past the task factory: it is no branch of a handler
+    loop = task.get_loop()
+    give_up_at = loop.time() + _FINALLY_S
+    while not task.done():
+        try:
+            await asyncio.wait([task], timeout=give_up_at - loop.time())
+        except asyncio.CancelledError as error:
+            cancelled = error
+        if loop.time() >= give_up_at:
+            task.cancel()
+            give_up_at += _FINALLY_S / 5
+    if cancelled is not None:
+        raise cancelled
+    if not task.cancelled():
+        task.result()
 
 
 def _refuse_character(error: UnicodeEncodeError) -> None:

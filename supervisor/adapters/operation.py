@@ -19,9 +19,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from supervisor.runtime import direct_hosts
 from supervisor.runtime.causes import kept_in, with_causes
 
 S = TypeVar("S")
@@ -69,7 +71,8 @@ class Copy(NamedTuple):
 class Listen(NamedTuple):
     """Listen for notifications on *channel*. Until Unlisten, each statement is committed by itself.
 
-    Only a `listener` adapter accepts Listen, AwaitNotification and Unlisten.
+    The answer is False behind a pooler. Nothing listens then, because UNLISTEN might reach another session.
+    Only a `listener` adapter accepts Listen, AwaitNotification and Unlisten. Operations use `while_listening`.
     """
 
     channel: str
@@ -82,7 +85,7 @@ class AwaitNotification(NamedTuple):
 
 
 class Unlisten(NamedTuple):
-    """Stop listening on *channel*. The connection commits as it did before Listen."""
+    """Stop listening on *channel*. The connection commits as it did before Listen. If this fails, it is closed."""
 
     channel: str
 
@@ -96,9 +99,43 @@ class Block(NamedTuple):
     operation: Operation[Any]
 
 
+class Finally(NamedTuple):
+    """Run *operation* to its end, even if the caller is cancelled meanwhile."""
+
+    operation: Operation[None]
+
+
 DriverInstruction: TypeAlias = Copy | Listen | AwaitNotification | Unlisten
-Instruction: TypeAlias = Statement | Block | DriverInstruction
+Instruction: TypeAlias = Statement | Block | Finally | DriverInstruction
 Operation: TypeAlias = Generator[Instruction, Any, T]
+
+
+def while_listening(
+    channel: str, work: Callable[[bool], Operation[T]], on_error: Operation[Any] | None = None
+) -> Operation[T]:
+    """Run *work* between Listen and Unlisten. It gets the answer of Listen. If it fails, *on_error* is tried."""
+    try:
+        result = yield from work((yield Listen(channel)))
+    except GeneratorExit:
+        raise  # the generator is being closed, so no instruction can be sent
+    except BaseException:
+        yield Finally(_unlisten(channel, on_error))
+        raise
+    yield Finally(_unlisten(channel, None))
+    return result
+
+
+def _unlisten(channel: str, first: Operation[Any] | None) -> Operation[None]:
+    with suppress(Exception):  # then the connection is closed, and no longer listens
+        try:
+            yield from first or ()
+        finally:
+            yield Unlisten(channel)
+
+
+def keeps_session(pid: int, host: str, port: int) -> Statement:
+    """Asks whether no pooler stands before the session of a connection that reports these (runtime/direct_hosts.py)."""
+    return Statement("select pg_backend_pid() = %s::bigint or %s::boolean", (pid, direct_hosts.has(host, port)))
 
 
 def drive(operation: Generator[S, Any, T], take: Callable[[S], Any]) -> T:

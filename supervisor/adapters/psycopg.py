@@ -21,7 +21,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter, check_statement
-from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, keeps_session
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Rows
@@ -62,6 +62,16 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
 def is_idle(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
     """Whether no transaction has begun on *conn*."""
     return conn.pgconn.transaction_status == _IDLE
+
+
+def takes_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
+    """Whether *conn* is open, and neither busy nor in a transaction that has failed."""
+    return conn.pgconn.transaction_status in (_IDLE, pq.TransactionStatus.INTRANS)
+
+
+def own_session(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
+    """Asks whether *conn* keeps its session."""
+    return keeps_session(conn.info.backend_pid, conn.info.host, conn.info.port)
 
 
 def address_of(conn: Connection[Any]) -> str:
@@ -106,7 +116,7 @@ class PsycopgAdapter(SyncAdapter):
 
     def __init__(self, conn: Connection[Any]) -> None:
         self._conn = conn
-        self._commits_itself = False
+        self._commits_itself = self._listens = False
 
     @property
     def driver(self) -> Connection[Any]:
@@ -140,7 +150,7 @@ class PsycopgAdapter(SyncAdapter):
                 return []
             raise
 
-    def _take_driver(self, instruction: DriverInstruction) -> None:
+    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
@@ -151,16 +161,22 @@ class PsycopgAdapter(SyncAdapter):
             case Listen(channel):
                 self._commits_itself = conn.autocommit
                 conn.autocommit = True
-                self.fetch(Statement(f'listen "{channel}"'))
+                [(self._listens,)] = self.fetch(own_session(conn))
+                if self._listens:
+                    self.fetch(Statement(f'listen "{channel}"'))
+                return self._listens
             case AwaitNotification(seconds):
                 for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):
                 try:
-                    self.fetch(Statement(f'unlisten "{channel}"'))
-                finally:
-                    if not conn.closed:
-                        conn.autocommit = self._commits_itself
+                    if self._listens:
+                        self.fetch(Statement(f'unlisten "{channel}"'))
+                    conn.autocommit = self._commits_itself
+                except BaseException:
+                    conn.pgconn.finish()
+                    raise
+        return None
 
     @contextmanager
     def block(self) -> Iterator[None]:
@@ -177,7 +193,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
 
     def __init__(self, conn: AsyncConnection[Any]) -> None:
         self._conn = conn
-        self._commits_itself = False
+        self._commits_itself = self._listens = False
 
     @property
     def driver(self) -> AsyncConnection[Any]:
@@ -211,7 +227,7 @@ class PsycopgAsyncAdapter(AsyncAdapter):
                 return []
             raise
 
-    async def _take_driver(self, instruction: DriverInstruction) -> None:
+    async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
@@ -222,16 +238,22 @@ class PsycopgAsyncAdapter(AsyncAdapter):
             case Listen(channel):
                 self._commits_itself = conn.autocommit
                 await conn.set_autocommit(True)
-                await self.fetch(Statement(f'listen "{channel}"'))
+                [(self._listens,)] = await self.fetch(own_session(conn))
+                if self._listens:
+                    await self.fetch(Statement(f'listen "{channel}"'))
+                return self._listens
             case AwaitNotification(seconds):
                 async for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):
                 try:
-                    await self.fetch(Statement(f'unlisten "{channel}"'))
-                finally:
-                    if not conn.closed:
-                        await conn.set_autocommit(self._commits_itself)
+                    if self._listens:
+                        await self.fetch(Statement(f'unlisten "{channel}"'))
+                    await conn.set_autocommit(self._commits_itself)
+                except BaseException:
+                    conn.pgconn.finish()
+                    raise
+        return None
 
     @asynccontextmanager
     async def block(self) -> AsyncIterator[None]:

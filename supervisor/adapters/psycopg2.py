@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from psycopg2 import ProgrammingError, extensions  # type: ignore[import-untyped, unused-ignore]
 
 from supervisor.adapters.base import IN_TRANSACTION, SyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten
+from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, keeps_session
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
@@ -47,6 +47,7 @@ class Psycopg2Adapter(SyncAdapter):
         self._conn = conn
         self._channel: str | None = None
         self._callers_notifies: Any = None
+        self._listens = False
 
     @property
     def driver(self) -> Any:
@@ -100,13 +101,16 @@ class Psycopg2Adapter(SyncAdapter):
                     "rollback() and `with conn:` out of the block"
                 )
 
-    def _take_driver(self, instruction: DriverInstruction) -> None:
+    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Listen(channel):
                 self._channel = channel
                 self._callers_notifies, conn.notifies = conn.notifies, []
-                self.fetch(Statement(f'listen "{channel}"'))
+                [(self._listens,)] = self.fetch(keeps_session(conn.info.backend_pid, conn.info.host, conn.info.port))
+                if self._listens:
+                    self.fetch(Statement(f'listen "{channel}"'))
+                return self._listens
             case AwaitNotification(seconds):
                 conn.poll()
                 if not self._heard():
@@ -117,12 +121,17 @@ class Psycopg2Adapter(SyncAdapter):
                     self._heard()
             case Unlisten(channel):
                 try:
-                    self.fetch(Statement(f'unlisten "{channel}"'))
+                    if self._listens:
+                        self.fetch(Statement(f'unlisten "{channel}"'))
+                except BaseException:
+                    conn.close()
+                    raise
                 finally:
                     self._heard()
                     self._channel, conn.notifies = None, self._callers_notifies
             case _:
                 super()._take_driver(instruction)
+        return None
 
     def _heard(self) -> bool:
         """Whether a notification has come on our channel. Those of other channels are handed to the caller."""

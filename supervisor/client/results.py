@@ -10,8 +10,8 @@
         await results.of(job, timeout=10)
 
 The end of a job is announced by a notification. In case one is lost, each wait also queries the database every 5 s or
-less often. Through PgBouncer in transaction mode no notification arrives and only these queries are left, so give the
-server's direct address.
+less often. Through PgBouncer in transaction mode no notification arrives. A wait then queries at least once a second,
+so give the server's direct address. A proxy that keeps sessions has to be named in SUPERVISOR_DIRECT_HOSTS.
 
 Always true: the answer says how the job itself ended. If the caller stops waiting, the job is not affected.
 

@@ -17,7 +17,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from supervisor import adapters
-from supervisor.adapters.operation import Listen, Unlisten
+from supervisor.adapters.operation import while_listening
 from supervisor.control.jobs import ids_of
 from supervisor.db.queries import stacks as stacks_sql
 from supervisor.db.statements import queue_schema
@@ -109,11 +109,7 @@ def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Oper
             "the connection is in a transaction, or opens one, so no supervisor would see the question: ask after the "
             "commit, or over a connection with autocommit"
         )
-    yield Listen(_CHANNEL)
-    try:
-        return (yield from operation)
-    finally:
-        yield Unlisten(_CHANNEL)
+    return (yield from while_listening(_CHANNEL, lambda _: operation))
 
 
 def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | None]:

@@ -21,14 +21,16 @@ from supervisor.adapters.psycopg import (
     async_transaction,
     is_idle,
     lent,
+    own_session,
     setting_now,
+    takes_statements,
 )
 from supervisor.adapters.watching import watched
 from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.queries import commits as commits_sql
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.operation import Operation, Statement
     from supervisor.db.queries.commits import BeforeBlock
 
 _CUSTOM_SETTING: Final = re.compile(
@@ -47,33 +49,46 @@ class Savepoints:
     def __init__(self) -> None:
         self.refused: Exception | None = None
         self._of_functions: set[str] | None = None
-        self._settings: dict[str, str] | None = None  # of the open savepoint
+        self._settings: dict[str, str] | None = None  # of the open block
+        self._names_locks = False  # whether a statement of it has named an advisory lock of the session
 
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
         """Surround a transaction on the sync psycopg connection *conn*."""
-        if is_idle(conn):
-            yield
-            return
-        adapter = PsycopgAdapter(conn)
-        with conn.transaction():
-            before = adapter.run(self._begin())
-            with self._open(conn, before):
-                yield
-            adapter.run(self._end(before))
+        adapter, real, before = PsycopgAdapter(conn), is_idle(conn), None
+        try:
+            with conn.transaction():
+                before = adapter.run(self._begin())
+                if not real:
+                    with self._open(conn, before):
+                        yield
+                    adapter.run(self._end(before))
+            if real:
+                with self._open(conn, before):
+                    yield
+        finally:
+            if before is not None and (real or self._names_locks) and takes_statements(conn):
+                with conn.transaction():
+                    adapter.run(self._reset(before, own_session(conn) if real else None))
 
     @asynccontextmanager
     async def async_block(self, conn: Any) -> AsyncIterator[None]:
         """Do what `block` does, on an async connection."""
-        if is_idle(conn):
-            yield
-            return
-        adapter = PsycopgAsyncAdapter(conn)
-        async with async_transaction(conn):
-            before = await adapter.run(self._begin())
-            with self._open(conn, before):
-                yield
-            await adapter.run(self._end(before))
+        adapter, real, before = PsycopgAsyncAdapter(conn), is_idle(conn), None
+        try:
+            async with async_transaction(conn):
+                before = await adapter.run(self._begin())
+                if not real:
+                    with self._open(conn, before):
+                        yield
+                    await adapter.run(self._end(before))
+            if real:
+                with self._open(conn, before):
+                    yield
+        finally:
+            if before is not None and (real or self._names_locks) and takes_statements(conn):
+                async with async_transaction(conn):
+                    await adapter.run(self._reset(before, own_session(conn) if real else None))
 
     @contextmanager
     def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
@@ -90,6 +105,7 @@ class Savepoints:
             lent(conn, is_async=not is_async) as between,  # only a change of the class makes a new object
             lent(between, is_async=is_async) as own,
             nullcontext() if self._settings is None else refusing_ends(own, self._settings),
+            watched(own, self._look_for_locks),
         ):
             session.notify_handler = notified  # the caller may be listening
             yield own
@@ -103,7 +119,17 @@ class Savepoints:
         finally:
             self._settings = None
 
+    def _look_for_locks(self, conn: Any, statement: Any, _: Any) -> None:
+        self._names_locks = self._names_locks or "advisory_lock" in text_of(statement, conn).lower()
+
+    def _reset(self, before: BeforeBlock, if_real: Statement | None) -> Operation[None]:
+        if if_real is not None:
+            yield from commits_sql.after_commit(before, if_real)
+        if self._names_locks:
+            yield from commits_sql.unlock(before)
+
     def _begin(self) -> Operation[BeforeBlock]:
+        self._names_locks = False
         if self._of_functions is None:
             self._of_functions = {name for text in (yield from commits_sql.setters()) for name in _named(text)}
         return (yield from commits_sql.note(self._of_functions))

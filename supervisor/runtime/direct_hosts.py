@@ -5,9 +5,12 @@ also report one of their own. No statement tells them apart: a pooler that has l
 time. So the user names them, in SUPERVISOR_DIRECT_HOSTS.
 """
 
+import os
+import re
 from collections.abc import Iterable
 
-_named: set[str] = set()
+# An application that only waits for results reads no settings.
+_named: set[str] = set(re.findall(r"""[^\s,'"\[\]]+""", os.environ.get("SUPERVISOR_DIRECT_HOSTS", "").lower()))
 
 
 def use(hosts: Iterable[str]) -> None:

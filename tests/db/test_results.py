@@ -6,10 +6,12 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
+import asyncpg
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
-from supervisor import Results, cancel_jobs, result_of, retry_jobs
+from supervisor import Results, cancel_jobs, result_of, retry_jobs, stream_of
 from supervisor.db.arrays import numbers, texts
 from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
@@ -276,6 +278,56 @@ async def test_results_of_many_jobs_are_asked_for_together(db: Database) -> None
 
 
 @own_db
+@pytest.mark.parametrize("library", ["psycopg", "asyncpg"])
+@pytest.mark.parametrize("waits_for", ["result", "stream"])
+async def test_a_wait_that_is_cancelled_again_and_again_leaves_its_connection_as_it_was(
+    db: Database, library: str, waits_for: str
+) -> None:
+    """A web framework that runs on AnyIO cancels each further await of a request whose client has gone."""
+    [job_id], words = enqueue(db.connect()), conninfo_to_dict(db.conninfo)
+    words = {"database": words["dbname"], **{name: words[name] for name in ("host", "port", "user", "password")}}
+    conn = await (asyncpg.connect(**words) if library == "asyncpg" else psycopg.AsyncConnection.connect(db.conninfo))
+    rests = (
+        "select count(*) = 1 from pg_stat_activity"
+        " where state = 'idle' and query ~ '(await_results|read_streams)[(]' and datname = current_database()"
+    )
+    try:
+        waiting = asyncio.ensure_future(result_of(conn, job_id) if waits_for == "result" else first_event(conn, job_id))
+        await wait_until_async(lambda: db.value(rests), 20, "it waits")
+        while not (library == "asyncpg" or conn.pgconn.transaction_status == psycopg.pq.TransactionStatus.IDLE):
+            await asyncio.sleep(0)
+        while waiting.cancel():
+            await asyncio.sleep(0)
+        assert waiting.cancelled()
+        asks = "select pg_listening_channels()"
+        if library == "asyncpg":
+            assert await conn.fetch(asks) == []
+        else:
+            assert (conn.autocommit, await (await conn.execute(asks)).fetchall()) == (False, [])
+    finally:
+        await conn.close()
+
+
+async def first_event(conn: Any, job_id: int) -> Any:
+    return await anext(aiter(stream_of(conn, job_id)))
+
+
+def test_a_connection_that_cannot_stop_listening_is_closed(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So its pool replaces it."""
+    execute = psycopg.Cursor.execute
+
+    def interrupted(cursor: Any, text: Any, *args: Any, **options: Any) -> Any:
+        if text[:8] == b"unlisten":
+            raise KeyboardInterrupt
+        return execute(cursor, text, *args, **options)
+
+    [job_id], conn = enqueue(db.connect()), db.connect()
+    monkeypatch.setattr(psycopg.Cursor, "execute", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        result_of(conn, job_id, timeout=0.01)
+    assert conn.closed
+
+
 def test_a_producer_may_wait_and_see_no_table(db: Database, roles: Roles) -> None:
     one = Holder(db)
     enqueue(one.conn)

@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import subprocess
+from pathlib import Path
 from typing import Any, Final
 
 import psycopg
@@ -19,7 +21,7 @@ from tests.support import logins
 from tests.support.database import Database
 from tests.support.queue import Holder
 from tests.support.roles import Roles
-from tests.support.servers import ROLE
+from tests.support.servers import ROLE, find_programs, server_account
 from tests.support.service import ROOT
 
 TABLE_RIGHTS: Final = ("select", "insert", "update", "delete", "truncate")
@@ -248,6 +250,22 @@ def test_a_plain_migrate_grants_again_what_it_installs(db: Database, roles: Role
     assert report.functions_installed
     assert report.roles == tuple(names(roles.prefix).values())
     assert acls(db) == before
+
+
+@pytest.mark.parametrize("public_by_default", [True, False])
+def test_a_plain_migrate_grants_again_after_a_restore_without_rights(
+    db: Database, roles: Roles, tmp_path: Path, public_by_default: bool
+) -> None:
+    before, dump = acls(db), tmp_path / "dump"
+    programs = find_programs(18, server_account())
+    subprocess.run([programs / "pg_dump", "-Fc", "--schema=supervisor", "-f", dump, db.conninfo], check=True)
+    db.execute("drop schema supervisor cascade")
+    if not public_by_default:
+        db.execute("alter default privileges revoke execute on functions from public")
+    subprocess.run([programs / "pg_restore", "--no-acl", "-d", db.conninfo, dump], check=True)
+    assert migrate(db.conninfo).roles == tuple(names(roles.prefix).values())
+    assert acls(db) == before
+    assert migrate(db.conninfo).roles == ()
 
 
 def test_a_role_that_was_dropped_does_not_come_back_by_itself(db: Database, roles: Roles) -> None:

@@ -1,18 +1,25 @@
 """Behind a pooler in transaction mode, no command and no process leaves anything in a session that others get next."""
 
 import asyncio
+import os
 import re
-from contextlib import ExitStack
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 
+import asyncpg
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
-from supervisor import Results, enqueue
+from supervisor import Results, cancel_jobs, enqueue, result_of, stream_of
 from supervisor.db.queries.demo import lab_database
 from supervisor.db.schema import late_indexes
 from supervisor.db.schema.migrate import migrate
-from supervisor.errors import SettingsInvalid
+from supervisor.errors import DatabaseUnavailable, JobCancelled, SettingsInvalid
 from tests.e2e.test_cli import Cli
+from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
 from tests.support.service import ROOT
 
@@ -84,6 +91,73 @@ def test_waiting_for_results_leaves_nothing(db, pooled):
     assert left_behind(pooled) == []
 
 
+def bury(pooled, stack):
+    """Let the pool give out another session next: hold the one that was used last."""
+    stack.enter_context(psycopg.connect(pooled, prepare_threshold=None)).execute("select")
+
+
+@pytest.mark.parametrize("library", ["psycopg", "psycopg async", "psycopg2", "asyncpg", "address"])
+@pytest.mark.parametrize("waits_for", ["result", "stream"])
+def test_a_wait_in_a_busy_pool_leaves_no_listen(db, pooled, library, waits_for):
+    job_id = enqueue(db.connect(), "never").id
+
+    def in_thread(conn):
+        with closing(conn):
+            return result_of(conn, job_id, timeout=30) if waits_for == "result" else list(stream_of(conn, job_id))
+
+    async def on_loop(source):
+        return (
+            await result_of(source, job_id) if waits_for == "result" else [e async for e in stream_of(source, job_id)]
+        )
+
+    async def wait():
+        if library == "address":
+            return await on_loop(pooled)
+        if library == "asyncpg":
+            words = conninfo_to_dict(pooled)
+            conn = await asyncpg.connect(database=words.pop("dbname"), statement_cache_size=0, **words)
+        else:
+            conn = await psycopg.AsyncConnection.connect(pooled, prepare_threshold=None)
+        try:
+            return await on_loop(conn)
+        finally:
+            await conn.close()
+
+    def waiting():
+        with suppress(JobCancelled):
+            if library == "psycopg":
+                return in_thread(psycopg.connect(pooled, prepare_threshold=None))
+            return in_thread(psycopg2().connect(pooled)) if library == "psycopg2" else asyncio.run(wait())
+
+    with ThreadPoolExecutor(1) as other, ExitStack() as stack:
+        ended = other.submit(waiting)
+        db.wait_for("select (select count(*) from supervisor.awaited) > 0", True)
+        bury(pooled, stack)
+        cancel_jobs(db.connect(), job_id)
+        ended.result(60)
+    assert left_behind(pooled) == []
+
+
+def test_an_application_knows_the_direct_hosts_without_reading_settings():
+    asks = "from supervisor.runtime.direct_hosts import has; print(has('db', 1), has('proxy', 6432), has('proxy', 1))"
+    env = {**os.environ, "SUPERVISOR_DIRECT_HOSTS": "DB, proxy:6432"}
+    assert subprocess.check_output([sys.executable, "-c", asks], env=env, text=True) == "True True False\n"
+
+
+def test_an_index_is_not_waited_for_without_a_limit(db, pooled):
+    index = late_indexes.wanted()[0].name
+    db.execute(f"drop index supervisor.{index}")
+    with db.connect(autocommit=True) as old, ThreadPoolExecutor(1) as other:
+        old.execute("begin isolation level repeatable read; select 1")
+        try:
+            with pytest.raises(DatabaseUnavailable, match=f"{index} is not built: .*lock timeout"):
+                other.submit(migrate, pooled, lock_timeout_s=0.3).result(20)
+        finally:
+            old.execute("commit")
+    migrate(pooled)
+    assert (late_indexes.missing(db.connect(), db.schema), left_behind(pooled)) == ([], [])
+
+
 def test_building_an_index_sets_no_limit_for_other_clients(db, pooled, monkeypatch):
     db.execute(f"drop index supervisor.{late_indexes.wanted()[0].name}")
     seen, valid = [], late_indexes._valid
@@ -107,6 +181,6 @@ def test_the_demo_refuses_a_pooler(pooled):
 def test_only_modules_that_look_for_a_pooler_change_a_session():
     files = [path for pattern in ("*.py", "*.sql") for path in (ROOT / "supervisor").rglob(pattern)]
     assert {path.name for path in files if FOR_A_SESSION.search(path.read_text())} == {
-        "link.py", "late_indexes.py", "demo.py", "reindex.sql",
+        "link.py", "late_indexes.py", "demo.py", "reindex.sql", "commits.py",
         "service_connection.py",  # the encoding, which a pooler keeps for each client
     }  # fmt: skip

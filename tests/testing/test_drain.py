@@ -509,6 +509,31 @@ def test_what_a_transaction_sets_and_opens_ends_with_it(conn: psycopg.Connection
     conn.rollback()
 
 
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_what_a_transaction_leaves_in_the_session_does_not_reach_the_next(
+    shop: Database, is_async: bool, autocommit: bool
+) -> None:
+    leaves = (
+        "declare held cursor with hold for select 1; create temp table t (n int generated always as identity)"
+        "; create temp view v as select 1; create temp sequence s; create domain pg_temp.d int; listen news"
+        "; create function pg_temp.f() returns int language sql as 'select 1'; set lock_timeout = 1; set app.a = 'x'"
+        "; select pg_advisory_lock(-1), pg_advisory_lock(-1), pg_advisory_lock_shared(-2, 3)"
+    )
+    fails = "select pg_advisory_lock(4); select 1 / 0"
+    asks = (
+        "select array(select name from pg_cursors where is_holdable), current_setting('lock_timeout'),"
+        " coalesce(current_setting('app.a', true), ''), array(select pg_listening_channels()),"
+        " array(select objid::bigint from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()"
+        " and objid::integer between -1 and 9)"
+    )
+    with shop.connect(autocommit=autocommit) as conn:
+        conn.execute("declare mine cursor with hold for select 1; set lock_timeout = '7s'; select pg_advisory_lock(9)")
+        seen = drained_blocks(conn, [leaves, leaves, fails, asks], is_async=is_async)
+        assert seen == [None, None, psycopg.errors.DivisionByZero, (["mine"], "7s", "", [], [9])]
+        conn.rollback()
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 def test_each_transaction_is_checked_as_at_its_commit(conn: psycopg.Connection[Any], is_async: bool) -> None:
     conn.execute("create table late (n int unique deferrable initially deferred)")

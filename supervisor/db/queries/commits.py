@@ -2,8 +2,9 @@
 
     before = note()  -->  the handler's block  -->  as_at_commit(before)
 
-As at a commit, deferred constraints are checked, and the block's settings, cursors and temporary tables end. Its locks
-cannot end: PostgreSQL frees them only with the whole transaction.
+As at a commit, deferred constraints are checked. The block's settings, cursors, temporary objects and advisory locks of
+the session end, because a worker resets its connection too. Other locks cannot end: PostgreSQL frees them only with the
+whole transaction.
 
 Elsewhere: the caller (inline/savepoints.py).
 """
@@ -27,11 +28,23 @@ select ('COMMIT is refused: this job runs in a transaction that is not its own' 
 """
 
 _LEFTOVERS: Final = """
-select 'close ' || quote_ident(c.name) from pg_catalog.pg_cursors c where not c.is_holdable and c.name <> ''
+select 'close ' || quote_ident(c.name) from pg_catalog.pg_cursors c where c.name <> ''
 union all
-select 'drop table if exists pg_temp.' || quote_ident(t.relname) || ' cascade'
-  from pg_catalog.pg_class t
- where pg_my_temp_schema() <> 0 and t.relnamespace = pg_my_temp_schema() and t.relkind in ('r', 'p')
+select 'unlisten ' || quote_ident(channel) from pg_listening_channels() as channel
+union all
+select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
+  from pg_catalog.pg_depend d, pg_identify_object(d.classid, d.objid, 0) o
+ where pg_my_temp_schema() <> 0 and d.refclassid = 'pg_namespace'::regclass and d.refobjid = pg_my_temp_schema()
+   and o.type in ('table', 'view', 'sequence', 'type', 'function', 'procedure')
+   and not exists (select from pg_catalog.pg_depend part
+                    where (part.classid, part.objid, part.objsubid, part.deptype) = (d.classid, d.objid, 0, 'i'))
+"""
+
+_UNLOCKS: Final = """
+select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
+       || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
+                          else l.classid::integer || ', ' || l.objid::integer end || ')'
+  from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
 """
 
 # The user and the role come first: they decide who may set the others.
@@ -47,6 +60,13 @@ _RESTORE: Final = """
 select set_config(s.key, s.value, true)
   from json_each_text(%s::text::json) s
  where current_setting(s.key, true) <> s.value
+"""
+
+_RESTORE_SESSION: Final = """
+select set_config(s.key, s.value, false)
+  from json_each_text(%s::text::json) s
+ where current_setting(s.key, true) <> s.value
+   and s.key not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 """
 
 _SETTERS: Final = "select p.prosrc from pg_catalog.pg_proc p where p.oid >= 16384 and p.prosrc ~* 'set_config|local'"
@@ -78,12 +98,14 @@ class BeforeBlock(NamedTuple):
     """The session at the start of a block.
 
     Attributes:
-        leftovers: The statements that would end its cursors and temporary tables.
+        leftovers: The statements that would end its cursors, its LISTEN and its temporary objects.
+        unlocks: Those that would end its advisory locks.
         sound: False if a deferred constraint is violated already, which is not the block's fault.
     """
 
     settings: dict[str, str]
     leftovers: set[str]
+    unlocks: set[str]
     sound: bool
 
 
@@ -119,14 +141,36 @@ def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
     """Note the state of the session. PostgreSQL does not list settings such as `app.tenant`: *custom* names them."""
     [(settings, defers)] = yield Statement(_SETTINGS, (" ".join(custom),))
     sound = not defers or (yield from commit_problem()) is None
-    return BeforeBlock(json.loads(settings), {row[0] for row in (yield Statement(_LEFTOVERS))}, sound)
+    leftovers = {row[0] for row in (yield Statement(_LEFTOVERS))}
+    return BeforeBlock(json.loads(settings), leftovers, {row[0] for row in (yield Statement(_UNLOCKS))}, sound)
 
 
 def as_at_commit(before: BeforeBlock) -> Operation[None]:
     """End a block. Raises what its commit would raise."""
     if before.sound:
         yield from _check()
+    yield from _reset(before, _RESTORE)
+
+
+def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]:
+    """Reset the session after a block that was a real transaction. Behind a pooler it stays, as in a worker."""
+    [(is_own,)] = yield own_session
+    if is_own:
+        yield from _reset(before, _RESTORE_SESSION)
+
+
+def unlock(before: BeforeBlock) -> Operation[None]:
+    """End the advisory locks of the session that a block has taken. They outlast a rollback too."""
+    kept = set(before.unlocks)
+    while left := {row[0] for row in (yield Statement(_UNLOCKS))} - kept:  # a lock may be held several times
+        for one in left:
+            [(was_held,)] = yield Statement(one)
+            if not was_held:  # it is a lock of the transaction
+                kept.add(one)
+
+
+def _reset(before: BeforeBlock, restore: str) -> Operation[None]:
     for (ending,) in (yield Statement(_LEFTOVERS)):
         if ending not in before.leftovers:
             yield Statement(ending)
-    yield Statement(_RESTORE, (json.dumps(before.settings),))
+    yield Statement(restore, (json.dumps(before.settings),))

@@ -5,8 +5,9 @@
 
 Always true: a waiter first listens, then registers, then reads the state of the job. If the job is about to end at that
 moment, it is queried again within milliseconds. functions/055_results.sql explains why no end can be missed. A query is
-sent after each notification, and also every 5 to 7.5 s, in case a notification was lost. Afterwards the caller's
-connection is as before: not in a transaction, not listening, and with its own autocommit setting.
+sent after each notification, and also every 5 to 7.5 s, in case a notification was lost. Behind a pooler nothing
+listens, and a query is sent at least once a second. Afterwards the caller's connection is as before: not in a
+transaction, not listening, and with its own autocommit setting. If that cannot be achieved, it is closed.
 
 Elsewhere: the public functions (supervisor/client/results.py).
 """
@@ -15,21 +16,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import random
 import secrets
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import psycopg
 from psycopg import AsyncConnection, AsyncCursor, Notify
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
+from supervisor.adapters.operation import AwaitNotification, while_listening
 from supervisor.db.arrays import numbers
-from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
+from supervisor.db.connections.link import answered, connect, first_line, is_pooled, service_conninfo
 from supervisor.db.connections.listener import listening
 from supervisor.db.sending import ask
 from supervisor.db.statements import channel, statement
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
 REGISTERED_S: Final = 60.0
 _AGAIN_S: Final = (5.0, 7.5)
 _BUSY_S: Final = (0.01, 1.0)
+_POLL_S: Final = (0.02, 1.0)
 PATIENCE_S: Final = 5.0
 _MOST: Final = 1000
 _PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
@@ -79,6 +82,13 @@ class AwaitedJob:
         """Whether an earlier query found the job queued or running."""
         self.value: Any = None
         self.error: SupervisorError | None = None
+        self._since = time.monotonic()
+
+    @property
+    def poll_s(self) -> float:
+        """How long to wait before the next query if no notification can come."""
+        least, most = _POLL_S
+        return min(most, max(least, (time.monotonic() - self._since) / 2))
 
     def learn(self, look: JobSeen) -> bool:
         """Note what a query has found. Return whether the job has ended."""
@@ -158,28 +168,18 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
     if listener.deaf is not None:
         raise CannotWait(listener.deaf)
     waited, waiter, pace = AwaitedJob(job_id), new_waiter(schema), _Pace(timeout)
-    try:
-        yield Listen(waiter)
+
+    def wait(hears: bool) -> Operation[None]:
         while True:
             [row] = yield from ask(schema, "await_results", **_parameters(waiter, [job_id]))
             look = JobSeen(*row)
             if waited.learn(look):
-                break
-            yield AwaitNotification(pace.pause(look))
-    except GeneratorExit:
-        raise  # the generator is being closed, so no instruction can be sent
-    except BaseException:
-        with suppress(Exception):  # if this fails, the registration expires
-            yield from ask(schema, "forget_awaited", waiter=waiter, ids=numbers([job_id]))
-        yield from _unlisten_to(waiter)
-        raise
-    yield from _unlisten_to(waiter)
+                return
+            yield AwaitNotification(min(pace.pause(look), math.inf if hears else waited.poll_s))
+
+    forget = ask(schema, "forget_awaited", waiter=waiter, ids=numbers([job_id]))  # else the registration expires
+    yield from while_listening(waiter, wait, forget)
     return waited.answer()
-
-
-def _unlisten_to(waiter: str) -> Operation[None]:
-    with suppress(Exception):  # if the connection is lost, it no longer listens anyway
-        yield Unlisten(waiter)
 
 
 def is_pool(source: object) -> bool | None:
@@ -246,7 +246,7 @@ class Listening(ABC):
                 conn = await connect(
                     self._conninfo, statement_timeout_s=PATIENCE_S, connect_timeout_s=self._connect_timeout_s
                 )
-                async with conn, listening(conn, self._waiter, PATIENCE_S):
+                async with conn, nullcontext() if is_pooled(conn) else listening(conn, self._waiter, PATIENCE_S):
                     conn.add_notify_handler(self._notified)
                     self._trouble, failures = None, 0
                     await self._serve(conn)
@@ -327,6 +327,7 @@ class Hub(Listening):
         self._wanted = set(self._waiting)
         again_at = time.monotonic() + random.uniform(*_AGAIN_S)
         busy_s = _BUSY_S[0]
+        polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
             busy: set[int] = set()
             while self._wanted or self._over:
@@ -339,18 +340,23 @@ class Hub(Listening):
                         self._wanted.update(ids)
                         raise
                     busy.update(look.id for look in looks if not self._learn(look) and look.busy)
+                    for job_id in ids if is_pooled(conn) else ():
+                        pauses = [self._known[one].poll_s for one in self._waiting.get(job_id, ())]
+                        polls[job_id] = time.monotonic() + min(pauses, default=0.0)
                 over = [job_id for job_id in self._over if job_id not in self._waiting]
                 self._over.clear()
                 if over:
                     text, parameters = _forget(self._schema, self._waiter, over)
                     await answered(conn, conn.execute(text, parameters, prepare=False), PATIENCE_S)
-            pause = again_at - time.monotonic()
+            pause = min([again_at, *polls.values()]) - time.monotonic()
             if busy:
                 pause, busy_s = min(pause, busy_s), min(_BUSY_S[1], busy_s * 2)
             else:
                 busy_s = _BUSY_S[0]
             await self._listen(conn, pause)
-            self._wanted |= busy
+            due = {job_id for job_id, at in polls.items() if at < time.monotonic() + _POLL_S[0]}
+            polls = {job_id: at for job_id, at in polls.items() if job_id not in due}
+            self._wanted |= busy | due
             if time.monotonic() >= again_at:
                 self._wanted |= set(self._waiting)
                 again_at = time.monotonic() + random.uniform(*_AGAIN_S)

@@ -17,13 +17,12 @@ import math
 import secrets
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
-from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten
+from supervisor.adapters.operation import AwaitNotification, while_listening
 from supervisor.db.arrays import numbers
 from supervisor.db.connections.link import answered
 from supervisor.db.fetch import rows
@@ -178,17 +177,12 @@ def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[No
             raise CannotWait(f"job {reader.job_id} has not ended, and {deaf}. Give a Results, a pool or an address")
         return
     until = time.monotonic() + seconds
-    try:
-        yield Listen(reader.waiter)
+
+    def wait(_: bool) -> Operation[None]:
         while not (yield from _read(reader, reader.waiter)) and (left := until - time.monotonic()) > 0:
             yield AwaitNotification(min(left, reader.pause_s))
-    except GeneratorExit:
-        raise  # the generator is being closed, so no instruction can be sent
-    except BaseException:
-        with suppress(Exception):  # if the connection is lost, it no longer listens anyway
-            yield Unlisten(reader.waiter)
-        raise
-    yield Unlisten(reader.waiter)
+
+    yield from while_listening(reader.waiter, wait)
 
 
 class StreamHub(Listening):

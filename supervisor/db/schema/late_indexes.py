@@ -10,14 +10,18 @@ Elsewhere: the transaction (migrate.py, script.py); the doctor reports an index 
 """
 
 import re
+import secrets
+import time
 from typing import Final, NamedTuple
 
 import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
+from supervisor.adapters.psycopg import address_of
 from supervisor.db import statements
-from supervisor.db.connections.link import is_pooled
+from supervisor.db.connections.cancelling import cancelled_when
+from supervisor.db.connections.link import connect_sync, is_pooled
 
 SMALL_BYTES = 16 * 2**20
 """Reading a table of this size holds up claims no longer than a migration's wait for a lock does."""
@@ -35,6 +39,7 @@ do $late$ begin
         raise notice 'index {name} is left to `supervisor migrate`, which builds it without stopping the services';
     end if;
 end $late$;"""
+_WAITS: Final = "select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock' and starts_with(query, %s)"
 _VALID: Final = "select indisvalid from pg_catalog.pg_index where indexrelid = pg_catalog.to_regclass(%s)"
 
 
@@ -71,14 +76,28 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
 
     Args:
         conn: In autocommit.
-        wait_s: The longest wait for an older transaction. Nothing waits behind it. Behind a pooler there is no limit:
-            only a session can have one for such a build, and other clients would get it.
+        wait_s: The longest wait for an older transaction. Nothing waits behind it.
         blocking_s: The longest wait for a lock that acknowledgements wait behind.
     """
 
     def run(text: str) -> list[tuple[int, str]]:
         cur = conn.cursor(row_factory=tuple_row).execute(statements.render(text, schema).encode())
         return cur.fetchall() if cur.description else []
+
+    def concurrently(text: str) -> None:
+        if not is_pooled(conn):
+            run(text)
+            return
+        # Only a session can have a lock_timeout for such a statement, and other clients would get it.
+        with connect_sync(address_of(conn), statement_timeout_s=0) as watcher:
+            wait = _Wait(watcher, wait_s)
+            try:
+                with cancelled_when(conn, wait.is_too_long, after_s=0.0):
+                    run(f"{wait.mark} {text}")
+            except psycopg.errors.QueryCanceled as error:
+                if wait.cause is None:
+                    raise
+                raise wait.cause from error
 
     if not is_pooled(conn):
         run(f"set lock_timeout = {int(wait_s * 1000)}")
@@ -87,8 +106,8 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
         for _, table in run(_PARTS.format(table=index.table)):
             name = index.name if table == index.table else f"{table}_{index.name}"
             if not _valid(conn, schema, name):
-                run(f"drop index concurrently if exists {{schema}}.{_quoted(name)}")
-                run(f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.how}")
+                concurrently(f"drop index concurrently if exists {{schema}}.{_quoted(name)}")
+                concurrently(f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.how}")
         if not _valid(conn, schema, index.name):
             with conn.transaction():
                 run(f"set local lock_timeout = {int(blocking_s * 1000)}")
@@ -96,6 +115,38 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
     finally:
         if not conn.broken and not is_pooled(conn):
             run("reset lock_timeout")
+
+
+class _Wait:
+    """Watches how long the statement that begins with `mark` waits for a lock.
+
+    *watcher* is in autocommit: the build would wait for a transaction that has taken a snapshot.
+
+    Attributes:
+        cause: Why it has to be cancelled, if it has.
+    """
+
+    def __init__(self, watcher: psycopg.Connection, most_s: float) -> None:
+        self.mark = f"/* {secrets.token_hex(8)} */"
+        self.cause: psycopg.Error | None = None
+        self._watcher = watcher
+        self._most_s = most_s
+        self._since: float | None = None
+
+    def is_too_long(self) -> bool:
+        """Look once. If that fails, the wait would have no limit, so it ends too."""
+        try:
+            cur = self._watcher.execute(_WAITS, (self.mark,))
+        except psycopg.Error as error:
+            self.cause = self.cause or psycopg.OperationalError(
+                f"no session of the pooler could watch the build: {error}"
+            )
+            return True
+        now = time.monotonic()
+        self._since = (self._since or now) if cur.rowcount else None
+        if self._since is not None and now - self._since >= self._most_s:
+            self.cause = psycopg.errors.LockNotAvailable("canceling statement due to lock timeout")
+        return self.cause is not None
 
 
 def _valid(conn: psycopg.Connection, schema: str, name: str) -> bool:

@@ -5,7 +5,8 @@ that can. Their names consist of a prefix and the purpose, as in supervisor_prod
 the schema.
 
     migrate --roles --> create missing roles, revoke everything, grant the listed rights   (one transaction)
-    migrate         --> grant the same rights again if it installed something; the table `migration` has the prefix
+    migrate         --> grant the same rights again if it installed something, or a restore has lost them; the table
+                        `migration` has the prefix
 
 Always true: after a grant the four roles have exactly the rights that rights.py lists, and PUBLIC has none.
 
@@ -86,6 +87,13 @@ begin
 end $$;"""
 
 
+_LOST: Final = """
+select not exists (select from unnest(%(roles)s::text[]) r where pg_catalog.has_schema_privilege(r, n.oid, 'usage'))
+       or exists (select from pg_catalog.pg_proc p where p.pronamespace = n.oid and p.proacl is null)
+  from pg_catalog.pg_namespace n where n.nspname = %(schema)s
+"""
+
+
 def check_prefix(prefix: str) -> str:
     """Return *prefix*, or raise InvalidJob if the names of roles cannot begin with it."""
     if not _PREFIX.fullmatch(prefix):
@@ -160,7 +168,8 @@ def apply(
     """Create the roles of *prefix* and grant their rights, in the caller's transaction. Return the names of the roles.
 
     Args:
-        prefix: None: use the roles that were created earlier, if there are any and if *renewed* is true.
+        prefix: None: use the roles that were created earlier, if there are any, and if *renewed* is true or their
+            rights are lost.
         renewed: Whether something was installed, so that the rights must be granted again.
         functions_of: The newer release that installed the functions, if there is one. Only that release knows the
             rights to them.
@@ -183,11 +192,13 @@ def apply(
             )
         )
         recorded = cur.fetchone()
-        if recorded is None or not renewed:
+        if recorded is None:
             return ()
         roles = names(recorded[0])
         present = _present(cur, roles.values())
         roles = {purpose: name for purpose, name in roles.items() if name in present}
+        if not renewed and not (present and _are_lost(cur, schema, present)):
+            return ()
     else:
         roles = names(prefix)
         present = _present(cur, roles.values())
@@ -196,6 +207,11 @@ def apply(
     for statement in grants(schema, roles):
         cur.execute(statement.encode())
     return tuple(roles.values())
+
+
+def _are_lost(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, present: Iterable[str]) -> bool:
+    """Whether the schema looks as after `pg_restore --no-acl`: closed to the roles, or its functions open to all."""
+    return cur.execute(_LOST, {"schema": schema, "roles": list(present)}).fetchone() == (True,)
 
 
 def _present(cur: psycopg.Cursor[tuple[Any, ...]], wanted: Iterable[str]) -> set[str]:
