@@ -8,6 +8,8 @@ from typing import Any
 from django.apps import AppConfig
 from django.core import checks
 from django.core.signals import request_finished, request_started
+from django.db import connections
+from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate
 
 
@@ -26,9 +28,10 @@ class SupervisorConfig(AppConfig):
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:
-        """Register the system checks, and what is to follow each `migrate`, `flush` and request."""
+        """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
         from supervisor.django.checks import check_queue, check_schema
         from supervisor.django.flushing import extend_flush
+        from supervisor.django.nesting import number_blocks
         from supervisor.django.schema import after_migrate
         from supervisor.django.surrounding import note_request
 
@@ -37,4 +40,7 @@ class SupervisorConfig(AppConfig):
         post_migrate.connect(after_migrate, sender=self)
         request_started.connect(note_request)
         request_finished.connect(note_request)
+        connection_created.connect(number_blocks)
+        for connection in connections.all(initialized_only=True):
+            number_blocks(connection)
         extend_flush()

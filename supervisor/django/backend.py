@@ -74,9 +74,8 @@ class Backend(BaseTaskBackend):
         If another job holds its unique key, the result is that of the other job.
 
         In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS, and one of
-        another database before that of the default one. Among equals, however they are nested,
-        the task goes where it would go without a transaction. If that is none of them, it is refused. A replica takes
-        no task, and one that is enqueued in `on_commit` goes to the database that has committed.
+        another database before that of the default one. Among the others the innermost block wins, whatever the router
+        says. A replica takes no task, and one that is enqueued in `on_commit` goes to the database that has committed.
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:

@@ -31,7 +31,7 @@ LABEL: Final = "supervisor"
 NAME_VARIABLE: Final = "SUPERVISOR_DATABASE_NAME"
 
 _served: Final[set[tuple[str, str]]] = set()  # aliases, each with the name of its database
-_following: Final[dict[tuple[object, ...], bool]] = {}  # by an alias and the classes of the routers
+_answers: Final[dict[tuple[object, ...], list[str | None]]] = {}  # by an alias and the classes of the routers
 
 
 def database_name(alias: str) -> str:
@@ -58,24 +58,34 @@ def has_tenant_databases() -> bool:
     alias = next((one for one in connections if one != DEFAULT_DB_ALIAS and belongs(one)), None)
     if alias is None or not router.routers:
         return False
-    if (key := (alias, *map(type, router.routers))) not in _following:
+    answers = _routed_for_workers(alias)
+    return bool(answers) and answers[0] == alias != answers[1]
+
+
+def is_always(alias: str) -> bool:
+    """Whether *alias* is the usual database for every worker, and without a tenant."""
+    return {one or DEFAULT_DB_ALIAS for one in _routed_for_workers(alias)} == {alias} and not has_tenant_databases()
+
+
+def _routed_for_workers(alias: str) -> list[str | None]:
+    """What the routers name for a worker of *alias*, and for one of the default database. Empty if they refuse."""
+    if (key := (alias, *map(type, router.routers))) not in _answers:
         with ThreadPoolExecutor(1) as elsewhere:  # a new thread has no tenant of a request
-            _following[key] = elsewhere.submit(_follows, alias).result()
-    return _following[key]
+            _answers[key] = elsewhere.submit(_ask_routers, alias).result()
+    return _answers[key]
 
 
-def _follows(alias: str) -> bool:
-    """Whether the router names *alias* for a worker of that database, and not for one of the default database."""
+def _ask_routers(alias: str) -> list[str | None]:
     answers = []
     try:
         for one in (alias, DEFAULT_DB_ALIAS):
             drained_alias.set(one)
             answers.append(routed())
     except Exception:  # this router demands a tenant, so the worker's database is not enough for it
-        return False
+        return []
     finally:
         connections.close_all()
-    return answers[0] == alias != answers[1]
+    return answers
 
 
 def queue_alias() -> str:

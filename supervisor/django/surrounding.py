@@ -1,23 +1,22 @@
 """To which database a task is added. The first of these that has a queue which takes tasks:
 
-    1. the caller's own `atomic()` of another database than the default one
-    2. the database whose `on_commit` calls the caller
-    3. a bare `atomic()`, unless the router names a tenant
-    4. ATOMIC_REQUESTS, unless the usual database has it too, or the router names a tenant
-    5. the usual database (database.py)
+    1. the innermost of the caller's own `atomic()` blocks and `on_commit` calls, but not of the default database
+    2. a bare `atomic()`, unless the router names a tenant
+    3. ATOMIC_REQUESTS, unless the usual database has it too, or the router names a tenant
+    4. the usual database (database.py)
 
-Among equals the usual database wins. If it is none of them, the task is refused.
+If several databases could have the task and none of them is the inner one, it is refused.
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
 the usual one: the task would wait there for ever.
+
+Elsewhere: the order of the blocks (nesting.py).
 """
 
 from __future__ import annotations
 
-import sys
 import threading
 import warnings
-from types import FrameType
 from typing import Any, Final
 
 from django.apps import apps
@@ -27,10 +26,10 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from supervisor import adapters
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.django.aliases import are_same
-from supervisor.django.database import LABEL, belongs, has_tenant_databases, queue_alias, routed, was_served
+from supervisor.django.database import LABEL, belongs, has_tenant_databases, is_always, queue_alias, routed, was_served
+from supervisor.django.nesting import Nesting, committed_aliases, nesting_of
 from supervisor.errors import InvalidJob
 
-_CALL_HOOKS: Final = frozenset({"run_and_clear_commit_hooks", "on_commit", "captureOnCommitCallbacks"})
 _thread: Final = threading.local()
 
 
@@ -44,13 +43,11 @@ def enqueue_alias() -> str:
     usual = queue_alias()
     if len(connections.settings) == 1:
         return usual
-    committed = _committed()
+    hooks = committed_aliases()
+    committed = next(iter(hooks), None)
     own, of_request = _open_transactions(committed)
-    if alias := _one_of([one for one in own if one != DEFAULT_DB_ALIAS], usual):
+    if alias := _innermost(own, hooks, usual):
         return alias
-    of_tenant = None if committed == DEFAULT_DB_ALIAS else committed
-    if of_tenant is not None and (of_tenant == usual or _takes_tasks(of_tenant, usual, warn=False)):
-        return of_tenant
     if routed() not in (None, DEFAULT_DB_ALIAS):  # the other transactions do not hold the rows of this tenant
         return usual
     if DEFAULT_DB_ALIAS in own and (alias := _one_of([DEFAULT_DB_ALIAS], usual)):
@@ -60,15 +57,29 @@ def enqueue_alias() -> str:
     return usual
 
 
-def _committed() -> str | None:
-    """The alias of the database whose `on_commit` has called the caller, or None. Django itself keeps no note of it."""
-    frame: FrameType | None = sys._getframe(2)
-    while frame is not None:
-        if frame.f_code.co_name in _CALL_HOOKS and frame.f_globals.get("__name__", "").startswith("django."):
-            names = frame.f_locals
-            return str(names["self"].alias if "self" in names else names["using"])
-        frame = frame.f_back
-    return None
+def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
+    """Which database gets the task by the caller's *own* blocks and the calls of `on_commit`, if any does."""
+    nestings = {alias: nesting_of(alias) for alias in own}
+    for alias in hooks[:1]:
+        nestings[alias] = max(Nesting(len(hooks), 0), nestings.get(alias) or Nesting(0, 0))
+    around = [alias for alias in nestings if alias != DEFAULT_DB_ALIAS and (alias == usual or belongs(alias))]
+    # `migrate` gives queues also to the other databases of a project that uses only one.
+    may_have_one = len(around) > 1 and connections[usual].in_atomic_block and is_always(usual)
+    if may_have_one and usual in around:
+        around = [alias for alias in around if alias == usual or was_served(alias)]
+    inner_first = sorted(around, key=lambda alias: nestings[alias] or Nesting(0, 0), reverse=True)
+    takers = (alias for alias in inner_first if alias == usual or _takes_tasks(alias, usual, warn=alias in own))
+    if (first := next(takers, None)) is None:
+        return None
+    if may_have_one and not any(map(was_served, inner_first)):
+        return usual
+    if not all(nestings[alias] for alias in around) and (second := next(takers, None)):
+        raise InvalidJob(
+            "transaction",
+            f"is open in {first!r} and {second!r}, and it is not known which is the inner one. Put 'supervisor.django' "
+            "into INSTALLED_APPS, or enqueue in the transaction of only one of them",
+        )
+    return first
 
 
 def _open_transactions(committed: str | None) -> tuple[list[str], list[str]]:
@@ -85,7 +96,7 @@ def _open_transactions(committed: str | None) -> tuple[list[str], list[str]]:
 
 
 def _one_of(around: list[str], usual: str) -> str | None:
-    """Which of the aliases *around* the task gets it, if any does."""
+    """Which of the aliases *around* the task gets it, if any does. Their order means nothing."""
     if usual in around:
         return usual
     found = [alias for alias in around if _takes_tasks(alias, usual, warn=True)]
@@ -106,9 +117,9 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
         return True
     if warn:
         warnings.warn(
-            f"a task that is enqueued in a transaction of {alias!r} goes to {usual!r}, and a rollback does not undo "
-            f"it: no service has ever run the queue of {alias!r}. Start `manage.py supervisor run --database {alias}`, "
-            f"or let allow_migrate keep the app {LABEL!r} out of it",
+            f"a task that is enqueued in a transaction of {alias!r} goes to another database, and a rollback does not "
+            f"undo it: no service has ever run the queue of {alias!r}. Start `manage.py supervisor run --database "
+            f"{alias}`, or let allow_migrate keep the app {LABEL!r} out of it",
             RuntimeWarning,
             stacklevel=2,
         )

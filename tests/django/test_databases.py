@@ -4,8 +4,9 @@ import json
 import os
 import sys
 import warnings
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
+from itertools import product
 
 import pytest
 from django.apps import apps
@@ -97,9 +98,8 @@ def test_a_task_commits_with_the_database_of_the_surrounding_transaction(queues)
 
 
 def test_among_several_transactions_the_own_ones_count_and_then_the_router(queues):
-    with pytest.raises(InvalidTask, match="is open in 'two' and 'three'"):
-        enqueue_in("two", "three")
-    with routed(ToThree):
+    assert enqueue_in("two", "three", rollback=True).id.startswith("three:")
+    with routed(ToThree), warnings.catch_warnings(action="error"):  # this project uses one queue
         enqueue_in("three", "two")
     assert with_jobs(queues) == ["three"]
     connections["default"].settings_dict["ATOMIC_REQUESTS"] = True
@@ -192,8 +192,64 @@ def test_the_transaction_of_a_tenant_comes_before_that_of_the_default_database(q
     assert enqueue_in("two", "default").id.startswith("two:")
     assert enqueue_in(*queues).id.isdecimal()  # no service has run the others
     serve(queues["two"])
-    with pytest.raises(InvalidTask, match="is open in 'two' and 'three'"):
-        enqueue_in(*queues)
+    assert enqueue_in(*queues).id.startswith("three:")
+
+
+class OfRequest:
+    def db_for_write(self, model, **_):
+        return tenant.get()
+
+
+@contextmanager
+def for_tenant(alias, router=OfTenant):
+    outer = tenant.set(alias)
+    try:
+        with routed(router):
+            yield
+    finally:
+        tenant.reset(outer)
+
+
+@pytest.mark.parametrize("router", [OfTenant, OfRequest])
+@pytest.mark.parametrize("served", [False, True])
+def test_in_the_transactions_of_two_tenants_a_task_commits_with_the_inner_one(queues, router, served):
+    for db in queues.values() if served else ():
+        serve(db)
+    for named, nested in product([None, "two", "three"], [("two", "three"), ("three", "two"), ("two", "three", "two")]):
+        with for_tenant(named, router):
+            assert enqueue_in(*nested, rollback=True).id.startswith(f"{nested[-1]}:")
+        assert with_jobs(queues) == []
+    with for_tenant("three", router), transaction.atomic(using="three"), transaction.atomic(using="two"):
+        assert enqueue_in("three").id.startswith("three:")
+        assert add.enqueue(1).id.startswith("two:")  # that block has ended
+
+
+def test_an_on_commit_in_the_transaction_of_another_tenant_counts_as_the_inner_block(queues):
+    found = []
+
+    def committed():
+        found.extend([add.enqueue(1), enqueue_in("two"), add.enqueue(1)])
+
+    with for_tenant("two"), transaction.atomic(using="two"), transaction.atomic(using="three"):
+        transaction.on_commit(committed, using="three")
+    assert [one.id.partition(":")[0] for one in found] == ["three", "two", "three"]
+
+
+def test_an_inner_queue_that_no_service_has_run_is_passed_over_with_a_warning(queues):
+    serve(queues["two"])
+    with for_tenant("two"), pytest.warns(RuntimeWarning, match="no service has ever run the queue of 'three'"):
+        assert enqueue_in("two", "three").id.startswith("two:")
+
+
+def test_a_task_is_refused_if_the_inner_transaction_is_not_known(queues):
+    for alias in ("two", "three"):
+        connections[alias].ensure_connection()
+        connections[alias].atomic_blocks = []  # as without the app
+    with for_tenant("two"), pytest.raises(InvalidTask, match=r"is open in 'two' and 'three'.*INSTALLED_APPS"):
+        enqueue_in("two", "three")
+    with routed(ToThree):
+        enqueue_in("three", "two")
+    assert with_jobs(queues) == ["three"]
 
 
 def test_the_transactions_of_a_request_choose_no_database(queues, monkeypatch):
