@@ -169,6 +169,18 @@ def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signatu
         raise
 
 
+def headers_of_batch(kind: str, batch: int | None, batch_by: object) -> tuple[str, ...] | None:
+    """Return the names of the headers that *batch_by* gives. Raises InvalidHandler."""
+    if batch_by is None:
+        return None
+    if batch is None:
+        raise InvalidHandler(kind, "batch_by needs batch: say how many jobs a call may have, as in batch=100")
+    names = tuple(batch_by) if isinstance(batch_by, Iterable) and not isinstance(batch_by, str) else (batch_by,)
+    if not all(isinstance(name, str) and name for name in names):
+        raise InvalidHandler(kind, 'batch_by must be the name of a header, such as "tenant", or a list of names')
+    return typing.cast("tuple[str, ...]", names)
+
+
 def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSignature:
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")

@@ -22,7 +22,7 @@ from typing import (
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction
-from supervisor.model.batch import signature_of
+from supervisor.model.batch import headers_of_batch, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import follow_up_of
@@ -70,6 +70,7 @@ class Handler(BoundHandler[P]):
         more: The keys and limits that it declares, as they are stored.
         arguments: The arguments that keys can name.
         batch: How many jobs one call gets at most; None if each call is for one job.
+        batch_by: The headers that are equal in the jobs of a call; None means all inherited ones.
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
@@ -98,6 +99,7 @@ class Handler(BoundHandler[P]):
     cron: tuple[Cron, ...]
     entries: tuple[CronEntry, ...]
     batch: int | None
+    batch_by: tuple[str, ...] | None
     needs: Needs
     rehearse: bool
     when_dead: Handler[...] | None
@@ -123,6 +125,7 @@ class Handler(BoundHandler[P]):
         max_result_bytes: int = DEFAULT_MAX_BYTES,
         retry_on: RetryOn | None = None,
         batch: int | None = None,
+        batch_by: str | Iterable[str] | None = None,
         needs: str | Iterable[str] | None = None,
         rehearse: bool = False,
         when_dead: Handler[...] | None = None,
@@ -163,6 +166,7 @@ class Handler(BoundHandler[P]):
         except ValueError as error:
             raise InvalidHandler(kind, str(error)) from None
         self.batch = batch
+        self.batch_by = headers_of_batch(kind, batch, batch_by)
         self.rehearse = rehearse
         if when_dead is not None and not isinstance(when_dead, Handler):
             raise InvalidHandler(kind, f"when_dead must be a function with @handler, not {type(when_dead).__name__}")

@@ -98,6 +98,7 @@ def handler(
     max_result_bytes: int = DEFAULT_MAX_BYTES,
     retry_on: RetryOn | None = None,
     batch: int | None = None,
+    batch_by: str | Iterable[str] | None = None,
     needs: str | Iterable[str] | None = None,
     rehearse: bool = False,
     when_dead: Handler[...] | None = None,
@@ -142,6 +143,10 @@ def handler(
             a need. In an exception group one None is enough, and otherwise the longest wait counts.
         batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
             (docs/batches.md).
+        batch_by: The header that the jobs of one call have in common, such as "tenant"; a name or several. Other
+            headers may differ, such as the id of a request. Jobs that the call adds inherit only those that are equal
+            in all its jobs. With None, and for a job that lacks one of these headers, all inherited headers must be
+            equal (docs/tenants.md). With an empty list, any jobs share a call.
         needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is
             unavailable, they wait and lose no attempts (docs/outages.md). A name may have arguments: "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
@@ -184,6 +189,7 @@ def handler(
             max_result_bytes=max_result_bytes,
             retry_on=retry_on,
             batch=batch,
+            batch_by=batch_by,
             needs=needs,
             rehearse=rehearse,
             when_dead=when_dead,

@@ -4,7 +4,7 @@
 
 Always true: a job whose payload does not fit, or whose middleware raises first, is not in the call, and harms no other.
 Each job has its own span, its own entry on the scoreboard and its own outcome. All jobs of a call have the same
-inherited headers, so it runs for one tenant.
+inherited headers, or those of `batch_by`, so it runs for one tenant.
 
 Elsewhere: which jobs are called together (executor.py); what a handler gets and returns (model/batch.py).
 """
@@ -20,6 +20,7 @@ from typing import Any, cast
 from supervisor.client.inheriting import parent_headers
 from supervisor.model.batch import Batch, BatchSignature, outcomes
 from supervisor.model.handler import Handler
+from supervisor.model.inherited import handed_on_by_all
 from supervisor.runtime.log import bind
 from supervisor.worker.hooks import HandlerThread, Layers
 from supervisor.worker.invoke import Invoker
@@ -79,7 +80,9 @@ async def call_together(
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
-    parent_headers.set(runs[0].job.headers)
+    parent_headers.set(
+        runs[0].job.headers if handler.batch_by is None else handed_on_by_all([run.job.headers for run in runs])
+    )
     parts = []
     for run in runs:
         # The span of the first job is the current one in the handler.

@@ -398,13 +398,13 @@ class Executor:
             raise _Held(name)
 
     def _gather(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
-        """Let waiting jobs with the same kind, timeout and inherited headers run in the same call as *run*."""
+        """Let waiting jobs with the same kind, timeout and tenant run in the same call as *run*."""
         run.together = together = [run]
         kept: list[Run] = []
-        inherited = run.inheritance()
+        key = run.batch_key(handler)
         while self._backlog and len(together) < (handler.batch or 1) and self._resumes is None:
             one = self._backlog.popleft()
-            if one.job.kind != run.job.kind or one.job.timeout_s != run.job.timeout_s or one.inheritance() != inherited:
+            if one.job.kind != run.job.kind or one.job.timeout_s != run.job.timeout_s or one.batch_key(handler) != key:
                 kept.append(one)
                 continue
             try:

@@ -30,7 +30,7 @@ from supervisor.db.schema.constants import WANTED_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
-from supervisor.model.inherited import inheritance
+from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
@@ -55,7 +55,7 @@ class Run:
     """A claimed job, from the answer to the claim until its result is stored."""
 
     __slots__ = (
-        "_inheritance",
+        "_batch_key",
         "calls",
         "conn",
         "context",
@@ -105,7 +105,7 @@ class Run:
         self.timer: asyncio.TimerHandle | None = None
         self.together: list[Run] | None = None
         """All runs of the same call, this one included; None if the handler is called for one job at a time."""
-        self._inheritance: str | None = None
+        self._batch_key: str | None = None
         self.conn: Any = None
         """The connection of its handler's transaction, while that is open."""
         self.ends_on: Any = None
@@ -150,11 +150,11 @@ class Run:
         self.owes = False
         """Whether its own transaction ends a gathered job whose result is to be stored afterwards."""
 
-    def inheritance(self) -> str:
-        """A text that is equal for runs whose jobs hand on the same headers."""
-        if self._inheritance is None:
-            self._inheritance = inheritance(self.job.headers)
-        return self._inheritance
+    def batch_key(self, handler: Handler[...]) -> str:
+        """A text that is equal for runs whose headers let them share a call of their *handler*."""
+        if self._batch_key is None:
+            self._batch_key = batch_key(self.job.headers, handler.batch_by)
+        return self._batch_key
 
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""

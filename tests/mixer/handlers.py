@@ -34,7 +34,7 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
-    "mix.batch": {"batch": 5, "tags": ("mixed", "batch"), "when_dead": follow_up},
+    "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps",), "when_dead": follow_up, "finish_within": 3600},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},

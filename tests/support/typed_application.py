@@ -154,7 +154,7 @@ class Document:
     text: str = ""
 
 
-@handler("index", batch=100)
+@handler("index", batch=100, batch_by="tenant")
 async def index(documents: Batch[Document], client: httpx.AsyncClient = http.provided) -> list[Exception | None]:
     async with documents.transaction() as conn:
         await conn.execute("select 1")

@@ -14,6 +14,7 @@ import pytest
 
 from supervisor import Batch, Job, Snooze, handler
 from supervisor.client.inheriting import with_inherited
+from supervisor.errors import InvalidHandler
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
@@ -510,6 +511,56 @@ async def test_only_jobs_with_equal_inherited_headers_share_a_call_and_it_hands_
     executor(board, sink, slots=1).take([of(n, name) for n, name in enumerate(["acme", "globex", None] * 2, 1)])
     await wait_until_async(lambda: len(sink.runs) == 6)
     assert calls == [["acme", "1", "4"], ["globex", "2", "5"], [None, "3", "6"]]
+
+
+@handler("x.by_tenant", batch=10, batch_by="tenant")
+def by_tenant(items: Batch[Item]) -> None:
+    [child] = with_inherited([NewJob("child")])
+    headers = json.loads(child.headers_json)
+    calls.append([headers.get("tenant"), headers.get("request"), *(item.what for item in items)])
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        (  # children get what all jobs of the call have, and never the request of one of them
+            [{"tenant": one, "request": request} for one, request in ("a1", "b2", "a3", "b2")],
+            [["a", None, "1", "3"], ["b", "2", "2", "4"]],
+        ),
+        (  # a misspelled name mixes no tenants
+            [{"customer": one} for one in "aba"],
+            [[None, None, "1", "3"], [None, None, "2"]],
+        ),
+        (
+            [{"tenant": one, "supervisor-inherited": []} for one in "aba"],
+            [[None, None, "1", "3"], [None, None, "2"]],
+        ),
+    ],
+    ids=["requests differ", "header is missing", "header is not inherited"],
+)
+async def test_batch_by_names_the_headers_that_must_be_equal(
+    board: Scoreboard, headers: list[dict[str, Any]], expected: list[list[str | None]]
+) -> None:
+    calls.clear()
+    sink = Returned()
+    stored = [json.dumps({"supervisor-inherited": list(one), **one}) for one in headers]
+    executor(board, sink, slots=1).take(
+        [item(n, str(n), "x.by_tenant", headers=one) for n, one in enumerate(stored, 1)]
+    )
+    await wait_until_async(lambda: len(sink.runs) == len(headers))
+    assert calls == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ({"batch_by": "tenant"}, "needs batch"),
+        *(({"batch": 2, "batch_by": one}, "of a header") for one in ("", [1], 1)),
+    ],
+)
+def test_a_batch_by_that_cannot_work_is_refused(options: dict[str, Any], why: str) -> None:
+    with pytest.raises(InvalidHandler, match=f"batch_by.*{why}"):
+        handler("x.refused", **options)(by_tenant.fn)
 
 
 async def test_what_a_batch_handler_raises_or_returns_wrongly_counts_for_all(board: Scoreboard) -> None:
