@@ -41,6 +41,7 @@ from supervisor.django.interface import (
 from supervisor.django.interface import Task as AnyTask
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
+from supervisor.django.transactions import refuse_task_in
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options
@@ -86,6 +87,7 @@ class Backend(BaseTaskBackend):
         options = self._job(task)
         try:
             database = enqueue_alias()
+            refuse_task_in(database)
             _check_parents(task, database)
             if keys := with_braces(options):
                 options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections, transaction
 
@@ -24,6 +25,8 @@ from supervisor.adapters.writes import ends_transaction, text_of, writes
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
+
+_ending: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)  # with its alias
 
 
 @contextmanager
@@ -54,6 +57,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         for other in connections.all():
             if other.alias != alias:
                 stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
+        stack.callback(_ending.reset, _ending.set((job, alias)))
         yield
         if connections[alias].needs_rollback:  # Django would roll back without an error, with the end of the job
             raise NotExactlyOnce(
@@ -61,6 +65,12 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
                 "its transaction is marked for a rollback, by set_rollback(True) or by an error that was caught",
                 "Put such code into a transaction.atomic() of its own",
             )
+
+
+def refuse_task_in(other: str) -> None:
+    """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other*."""
+    if (ending := _ending.get()) and ending[1] != other and connections[ending[1]].in_atomic_block:
+        raise _written_elsewhere(*ending, other)
 
 
 def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> Any:
@@ -76,10 +86,13 @@ def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> An
 def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
     other = more[-1]["connection"]
     if writes(text_of(text, other.connection)):
-        raise NotExactlyOnce(
-            job.id,
-            f"job_atomic would write to the database {other.alias!r}, which cannot commit together with the job in "
-            f"{alias!r}",
-            "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
-        )
+        raise _written_elsewhere(job, alias, other.alias)
     return send(text, *more)
+
+
+def _written_elsewhere(job: Job, alias: str, other: str) -> NotExactlyOnce:
+    return NotExactlyOnce(
+        job.id,
+        f"job_atomic would write to the database {other!r}, which cannot commit together with the job in {alias!r}",
+        "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
+    )
