@@ -25,6 +25,7 @@ from supervisor.errors import (
     SupervisorError,
 )
 from supervisor.runtime import exit_codes
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
 
@@ -74,7 +75,7 @@ def one_line(error: SupervisorError) -> str:
     text = str(error)
     if isinstance(error, DatabaseUnavailable):
         done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
-        text = f"{text}{done}: is the server up, and is SUPERVISOR_DATABASE_URL right?"
+        text = f"{text}{done}: is the server up, and is {address_setting()} right?"
     return mask(" ".join(line.strip() for line in text.splitlines() if line.strip()))
 
 

@@ -30,6 +30,7 @@ from supervisor.doctor.checks import (
 )
 from supervisor.doctor.context import Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.runtime.secrets import mask
@@ -159,7 +160,7 @@ async def _as_coroutine(check: Check, context: Context) -> Iterable[Verdict]:
 def _unreachable(reason: str) -> Verdict:
     return problem(
         f"the database cannot be reached: {reason}",
-        "check that the server is up, that SUPERVISOR_DATABASE_URL is right, and that no firewall blocks this host",
+        f"check that the server is up, that {address_setting()} is right, and that no firewall blocks this host",
     )
 
 

@@ -17,12 +17,13 @@ from django.db import connections, transaction
 from django.test import TestCase, override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
-from supervisor import Ended, handler
+from supervisor import Ended, Job, handler
 from supervisor.adapters.django import connected_like
-from supervisor.django import checks, database, task, worker_database
+from supervisor.django import checks, database, job_atomic, task, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.running import declare
 from supervisor.django.schema import install
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.id_ranges import ids_of
 from supervisor.testing import drain
 from tests.support.database import Database
@@ -252,6 +253,22 @@ def test_a_task_is_refused_if_the_inner_transaction_is_not_known(queues):
     assert with_jobs(queues) == ["three"]
 
 
+def test_job_atomic_refuses_a_task_that_would_commit_with_another_database(queues, monkeypatch):
+    monkeypatch.setattr(sys.modules[handler.__module__], "_registry", {})
+
+    @handler("nested", max_attempts=1)
+    def nested(job: Job, inner: str):
+        with job_atomic(job):
+            enqueue_in(inner)
+
+    for inner in ("three", "two"):
+        nested.enqueue(connections["two"], inner=inner)
+    with routed(OfTenant):
+        refused, done = drain(connections["two"])[:2]
+    assert (refused.status, done.status, queues["three"].statuses()) == ("dead", "done", {})
+    assert "would write to the database 'three'" in queues["two"].value("select last_error from supervisor.dead_letter")
+
+
 def test_the_transactions_of_a_request_choose_no_database(queues, monkeypatch):
     for alias, db in queues.items():
         monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", True)
@@ -392,6 +409,18 @@ def test_status_and_check_cover_each_queue(queues, commands, capfd):
     found = json.loads(capfd.readouterr().out)["databases"]
     assert {alias: one["jobs"] for alias, one in found.items()} == {"default": 0, "two": 0, "three": 1}
     assert "SUPERVISOR_DATABASES" not in os.environ
+
+
+@pytest.mark.parametrize(
+    "words", [("status",), ("status", "--database=two"), ("doctor", "--database=two")], ids=" ".join
+)
+def test_an_alias_that_is_down_is_blamed_on_no_variable(queues, commands, capfd, tmp_path, words):
+    connections["two"].settings_dict["HOST"] = str(tmp_path)
+    with routed(OfTenant), pytest.raises(CommandError):
+        call_command("supervisor", *words)
+    said = " ".join("".join(capfd.readouterr()).split())
+    assert ("Django's DATABASES" in said, "SUPERVISOR_DATABASE" in said) == (True, False), said
+    assert address_setting() == "SUPERVISOR_DATABASE_URL"
 
 
 def test_a_check_finds_its_connection_without_a_warning_before_the_apps_are_loaded(site, db, monkeypatch):

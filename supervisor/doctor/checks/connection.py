@@ -6,6 +6,7 @@ from supervisor.db.connections.listener import CORRECT_THE_ADDRESS
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import DatabaseUnavailable
+from supervisor.runtime.address_setting import address_setting
 
 
 async def pooler(context: Context) -> Iterable[Verdict]:
@@ -54,7 +55,7 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [ok("notifications are not used: SUPERVISOR_WAKE is off")]
     if context.address is None:
         return [ok("not tested here")]
-    named = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else "SUPERVISOR_DATABASE_URL"
+    named = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else address_setting()
     try:
         heard, elsewhere = await context.hears()
     except DatabaseUnavailable as error:

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from supervisor.db.queries.doctor import ServerFacts, identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import count, length
 
 OLDEST, NEWEST = 15, 18
@@ -33,7 +34,7 @@ async def version(context: Context) -> Iterable[Verdict]:
         found.append(
             problem(
                 f"this server is a standby and takes no writes ({named})",
-                "name all hosts in SUPERVISOR_DATABASE_URL (host1,host2) without target_session_attrs: the service "
+                f"name all hosts in {address_setting()} (host1,host2) without target_session_attrs: the service "
                 "then finds the one that takes writes",
             )
         )

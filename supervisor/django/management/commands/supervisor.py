@@ -38,8 +38,10 @@ from supervisor.django.database import (
 from supervisor.django.settings import exported, names_database
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
+from supervisor.runtime.address_setting import note_copied_from
 
 _OF_DJANGO = ("--settings", "--pythonpath")
+_DATABASES = "Django's DATABASES"
 _ON_ALL = ("status", "check", "doctor")
 _ON_ONE = ("migrate", "dashboard")
 _LISTEN = "SUPERVISOR_LISTEN_DATABASE_URL"
@@ -82,6 +84,7 @@ class Command(BaseCommand):
             prepare()
             code = run(words, "manage.py supervisor")
         finally:  # the next call may be for another database, and this process is no worker
+            note_copied_from(None)
             for name, value in before.items():
                 os.environ.pop(name, None) if value is None else os.environ.update({name: value})
         if code:
@@ -140,6 +143,7 @@ def choose_all(words: list[str]) -> None:
             say(f"this leaves out the queues of {', '.join(others)}: choose one with --database ALIAS")
         return
     os.environ["SUPERVISOR_DATABASES"] = json.dumps({database_name(one): address(connections[one]) for one in found})
+    note_copied_from(_DATABASES)
     if direct := os.environ.pop(_LISTEN, None):
         os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual): direct})
 
@@ -154,6 +158,7 @@ def prepare() -> None:
                 "DATABASES, or let a router send the app 'supervisor' to a PostgreSQL database"
             )
         os.environ["SUPERVISOR_DATABASE_URL"] = address(connection)
+        note_copied_from(_DATABASES)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
     place = os.path.dirname(os.path.abspath(sys.argv[0]))  # of manage.py: commands that start others import the project
     known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
