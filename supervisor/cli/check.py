@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from supervisor.cli.doctor import STYLES, FailOn
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import DatabaseUrl, Json, Schema, SkipDown
 
 if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
@@ -43,6 +43,7 @@ def check(
     if_migrated: Annotated[
         bool, typer.Option("--if-migrated", help="Pass if the database has no queue yet, as before a first deploy.")
     ] = False,
+    skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
@@ -93,7 +94,7 @@ def check(
         each.run(None if as_json else _show)
         if as_json:
             output.print_json(each.document(Findings.document))
-        each.exit_if_failed()
+        each.exit_if_failed(skip_down=skip_down)
         found = list(each.results.values())
     else:
         found = [work(settings)]

@@ -3,7 +3,7 @@
     a thread for each: is it the database that its name says? --> the command's work --> printed when it arrives
 
 Always true: a database that fails or does not answer keeps no other from being worked on and printed. It is named in
-the result, and the exit code is not 0. No database is worked on under two names.
+the result, and the exit code is not 0, unless --skip-down allows it. No database is worked on under two names.
 
 A frozen database counts as down after SUPERVISOR_CONNECT_TIMEOUT_S, or after that plus SUPERVISOR_STATEMENT_TIMEOUT_S.
 A migration that has begun has no time limit.
@@ -27,6 +27,7 @@ from supervisor.cli.common import connection
 from supervisor.cli.error_report import exit_code, one_line, say
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid, SupervisorError
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -87,11 +88,24 @@ class EachDatabase(Generic[T]):
             "failed": [name for name in self.names if name in self.failures],
         }
 
-    def exit_if_failed(self) -> None:
-        """End the command with the exit code of a failure, if there was one."""
-        if failed := [name for name in self.names if name in self.failures]:
-            say(f"{len(failed)} of {len(self.names)} databases failed: {', '.join(failed)}")
-            raise typer.Exit(max(map(exit_code, self.failures.values())))
+    def exit_if_failed(self, *, skip_down: bool = False) -> None:
+        """End the command with the exit code of a failure, if there was one.
+
+        Args:
+            skip_down: Go on if the work is done on some databases, and all others could not be reached.
+        """
+        if not (failed := [name for name in self.names if name in self.failures]):
+            return
+        how_many, names = f"{len(failed)} of {len(self.names)} databases", ", ".join(failed)
+        if skip_down and self.results and all(map(self._is_down, failed)):
+            say(f"{how_many} could not be reached, and were skipped: {names}. Repeat the command when they are back")
+            return
+        say(f"{how_many} failed: {names}")
+        raise typer.Exit(max(map(exit_code, self.failures.values())))
+
+    def _is_down(self, name: str) -> bool:
+        """Whether *name* has not answered at all. A migration that gets no lock raises the same error."""
+        return isinstance(self.failures[name], DatabaseUnavailable) and self._answered.get(name) is None
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
         began, first_s, waiting = time.monotonic(), patience_s(self._settings), list(self.names)
@@ -147,5 +161,5 @@ class EachDatabase(Generic[T]):
 def why(error: SupervisorError) -> str:
     """Why a database of the list has failed, in one line."""
     if isinstance(error, DatabaseUnavailable):
-        return mask(f"it is down, or its address in SUPERVISOR_DATABASES is wrong: {error.reason}")
+        return mask(f"it is down, or its address in {address_setting()} is wrong: {error.reason}")
     return one_line(error)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import DatabaseUrl, Json, Schema, SkipDown
 
 if TYPE_CHECKING:
     from supervisor.db.schema.migrate import MigrationReport
@@ -34,6 +34,10 @@ def migrate(
         int | None,
         typer.Option("--from", metavar="VERSION", help="With --sql: the version of your schema (default: none yet)."),
     ] = None,
+    skip_down: SkipDown = False,
+    keep_newer: Annotated[
+        bool, typer.Option("--keep-newer", help="Leave the schema of a newer release as it is, and do not fail.")
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Create the schema, or upgrade it to this release.
@@ -54,10 +58,11 @@ def migrate(
     from supervisor.cli.error_report import wrong_use
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
-    from supervisor.db.schema.migrate import known_version
+    from supervisor.db.schema.migrate import MigrationReport, known_version
     from supervisor.db.schema.migrate import migrate as apply
     from supervisor.db.schema.roles import script as role_script
     from supervisor.db.schema.script import script as schema_script
+    from supervisor.errors import SchemaTooNew
 
     if (role_prefix is not None or print_only) and not roles:
         raise wrong_use("--print" if print_only else "--role-prefix", "needs --roles")
@@ -80,14 +85,19 @@ def migrate(
 
     def work(one: Settings) -> MigrationReport:
         with database(one, migrated=False) as url, refusals(one.schema_):
-            return apply(url, one.schema_, role_prefix=prefix, database_name=one.database_name)
+            try:
+                return apply(url, one.schema_, role_prefix=prefix, database_name=one.database_name)
+            except SchemaTooNew as newer:
+                if not keep_newer:
+                    raise
+                return MigrationReport(one.schema_, newer.found, newer.found, (), functions_installed=False)
 
     if settings.database_names:
         each = EachDatabase(settings, work)
         each.run(None if as_json else _show)
         if as_json:
             output.print_json(each.document(_document))
-        each.exit_if_failed()
+        each.exit_if_failed(skip_down=skip_down)
         return
     screen = output.console(stderr=True)
     with screen.status(f"migrating schema {settings.schema_}") if screen.is_terminal else nullcontext():
@@ -107,12 +117,14 @@ def _document(report: MigrationReport) -> dict[str, Any]:
         "functions_installed": report.functions_installed,
         "functions_of": report.functions_of,
         "roles": list(report.roles),
-        **({} if report.named is None else {"named": report.named}),
+        **({} if report.named is None else {"named": report.named, "earlier_ids": report.earlier_ids}),
     }
 
 
 def _show(report: MigrationReport) -> None:
     from supervisor.cli import output
+    from supervisor.db.schema.migrate import known_version
+    from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
     from supervisor.runtime.id_ranges import ids_of
 
     out = output.console()
@@ -124,6 +136,8 @@ def _show(report: MigrationReport) -> None:
         changed = "its functions were replaced" if report.functions_installed else "nothing to do"
         if report.named is not None and not report.functions_installed:
             changed = "it got its name"
+        if report.after > known_version():
+            changed = "left it as it is, because it is newer than this release"
         if report.functions_of is not None:
             changed = f"left the functions of release {report.functions_of}, which is newer than this one"
         out.print(f"schema {report.schema} is at version {report.after}: {changed}")
@@ -134,3 +148,5 @@ def _show(report: MigrationReport) -> None:
     if report.named is not None:
         ids = ids_of(report.named)
         out.print(f"named     {report.named}: new jobs get ids between {ids[0]} and {ids[-1]}")
+    if report.earlier_ids:
+        out.print(f"note      {EARLIER_IDS.format(last=report.earlier_ids)}: {EARLIER_IDS_REMEDY}", style="yellow")

@@ -16,6 +16,10 @@ Schema = Annotated[
     str | None, typer.Option(metavar="NAME", help="Schema of the job queue (default: supervisor).", show_default=False)
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
+SkipDown = Annotated[
+    bool,
+    typer.Option("--skip-down", help="With several databases: name those that are down, but fail only if all are."),
+]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be changed, and change nothing.")]
 Plan = Annotated[

@@ -19,6 +19,8 @@ the database whose range has that id.
 The fields and addresses call a command `order`, because programs use them.
 """
 
+import asyncio
+import itertools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, urlencode
@@ -48,7 +50,7 @@ from supervisor.dashboard.pages import (
     schedules,
 )
 from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.id_ranges import DEFAULT, ids_of
 
 if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
@@ -72,7 +74,7 @@ def routes(dashboard: "Dashboard", views: Mapping[str | None, DatabaseView]) -> 
         return [*found, *_of_database(dashboard, views[None])]
     lines = {name: databases.DatabaseLine(view.answers) for name, view in named.items()}
     first = dashboard.with_error_page(_shown(dashboard, "databases", lambda _: databases.page(lines)))
-    find = dashboard.with_error_page(_find_job(tuple(named)))
+    find = dashboard.with_error_page(_find_job(lines))
     return [
         *found,
         *(Route(path, first, methods=["GET"]) for path in ("/", "/overview.json")),
@@ -146,15 +148,20 @@ async def _open_job(request: Request) -> Response:
     return _see(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
 
 
-def _find_job(names: Sequence[str]) -> Endpoint:
+def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
         if job_id is None:
             return _see(request, "/", {})
-        if (name := next((name for name in names if job_id in ids_of(name)), None)) is None:
+        if (name := next((name for name in lines if job_id in ids_of(name)), None)) is None:
             raise RequestRefused(
                 404, f"No database here has the id {job_id} in its range. For an earlier id, choose its database first."
             )
+        others = [other for other in lines if other != name] if name == DEFAULT else []  # all once counted from 1
+        given = await asyncio.gather(*(lines[other].may_have_given(job_id) for other in others))
+        if any(given):
+            either = " or ".join([name, *itertools.compress(others, given)])
+            raise RequestRefused(404, f"The id {job_id} may be that of a job in {either}. Choose its database first.")
         ending = ".json" if request.url.path.endswith(".json") else ""
         return _see(request, f"{database_path(name)}/jobs/{job_id}{ending}", {})
 

@@ -111,10 +111,49 @@ FLEET = "--set=databases={eu,US_2},relay.enabled=true,dashboard.enabled=true"
 OF_FLEET = {"eu": "supervisor-db-eu", "US_2": "supervisor-db-us-2"}
 
 
+def late_jobs(manifests: list[Manifest]) -> dict[str | None, Manifest]:
+    """The Jobs that are no hooks, by their database."""
+    jobs = [one for one in manifests if one["kind"] == "Job" and one not in hooks(manifests)]
+    return {variables(one["spec"]["template"])["SUPERVISOR_DATABASE_NAME"]: one for one in jobs}
+
+
+def test_a_database_that_is_down_stops_no_hook_and_has_a_job_that_tries_until_it_is_migrated() -> None:
+    manifests = chart(FLEET, "--set=check.enabled=true,migration.database.key=owner")
+    check = ["check", "--if-migrated", "--fail-on", "problem"]
+
+    def commands(pod: Manifest) -> list[list[str]]:
+        return [one["args"] for one in pod["spec"]["initContainers"] + pod["spec"]["containers"]]
+
+    assert commands(pods(hooks(manifests))[MIGRATE]) == [[*check, "--skip-down"], ["migrate", "--skip-down"]]
+    assert late_jobs(manifests).keys() == OF_FLEET.keys()
+    lasting = [one for one in manifests if one not in hooks(manifests)]
+    for name, job in late_jobs(manifests).items():
+        pod = job["spec"]["template"]
+        assert commands(pod) == [check, ["migrate", "--keep-newer"]]
+        assert pod["spec"]["initContainers"][0]["env"] == pod["spec"]["containers"][0]["env"]
+        assert variables(pod)["SUPERVISOR_DATABASES_FILE"].endswith("/owner")
+        assert (pod["spec"]["restartPolicy"], job["spec"]["backoffLimit"]) == ("OnFailure", 2**31 - 1)
+        of_kind(lasting, "ServiceAccount", pod["spec"]["serviceAccountName"])
+        of_kind(lasting, "ConfigMap", pod["spec"]["containers"][0]["envFrom"][-1]["configMapRef"]["name"])
+        # Argo CD would not begin a later wave while this Job fails.
+        deployment = of_kind(lasting, "Deployment", OF_FLEET[str(name)])
+        assert job["metadata"]["annotations"] == deployment["metadata"]["annotations"]
+    assert late_jobs(full_chart()) == late_jobs(chart(FLEET, "--set=migration.enabled=false")) == {}
+
+
+def test_the_job_of_a_database_has_a_new_and_valid_name_after_each_change() -> None:
+    """Kubernetes cannot change a Job, and puts its name into a label."""
+    changes = ("image.tag=v1", "image.tag=v2", "fullnameOverride=" + "x" * 53, "fullnameOverride=" + "x" * 45)
+    names = [job["metadata"]["name"] for one in changes for job in late_jobs(chart(FLEET, f"--set={one}")).values()]
+    assert len(set(names)) == 8
+    assert all(re.fullmatch(r"[a-z][-a-z0-9]{0,61}[a-z0-9]", name) for name in names)
+
+
 def test_each_of_several_databases_has_its_own_pods_and_all_share_the_migration_and_the_dashboard() -> None:
     manifests = chart(FLEET)
     found = pods(manifests)
     assert {name: variables(pod).get("SUPERVISOR_DATABASE_NAME") for name, pod in found.items()} == {
+        **{job["metadata"]["name"]: name for name, job in late_jobs(manifests).items()},
         "supervisor-db-eu": "eu",
         "supervisor-db-us-2": "US_2",
         "supervisor-relay-db-eu": "eu",

@@ -121,6 +121,58 @@ def test_the_doctor_finds_a_name_that_migrate_has_not_given(db: Database, tmp_pa
     assert "migrate --database" not in cli("doctor", "--role", "reader").out
 
 
+def test_ids_from_before_the_name_are_reported_and_lead_to_no_other_database(unnamed: Fleet, tmp_path: Path) -> None:
+    old = {"default": unnamed["us"], "eu": unnamed["eu"], "asia": unnamed["asia"]}
+    assert [enqueue(old[name], "t.effect", count=n) for name, n in (("default", 3), ("eu", 2))] == [[1, 2, 3], [1, 2]]
+    cli = commands(tmp_path, listed(old))
+    told = {part.split()[0]: "ids up to 2 " in part for part in cli("migrate").out.split("== database ")[1:]}
+    assert told == {"default": False, "eu": True, "asia": False}
+    with Dashboard(None, env=cli.env) as page:
+        assert page.get("/jobs/3").headers["location"] == "/db/default/jobs/3"
+        unclear = page.get("/jobs/2")
+        assert (unclear.status_code, "default or eu" in unclear.text) == (404, True)
+
+    def doctor() -> str:
+        return cli("doctor", "--database", "eu", "--role", "reader", "--json").out
+
+    assert "ids up to 2 " in doctor()
+    old["eu"].execute("delete from supervisor.job")
+    enqueue(old["eu"], "t.effect")
+    assert "ids up to" not in doctor()
+
+
+def test_a_rollout_passes_a_database_that_is_down_and_migrates_it_later(
+    blank_db: Database, db: Database, tmp_path: Path
+) -> None:
+    nowhere = make_conninfo(blank_db.conninfo, host=str(tmp_path))
+    cli = commands(tmp_path, listed({"eu": blank_db, "us": db}, eu=nowhere))
+    for words in (("check", "--if-migrated"), ("migrate",)):
+        ran = cli(*words, "--skip-down", "--json")
+        assert (ran.document["failed"], "database eu: it is down" in ran.err) == (["eu"], True)
+    assert enqueue(db, "t.effect")[0] in ids_of("us")
+    late = ("migrate", "--keep-newer", "--database", "eu")
+    cli(*late).refused(exit_codes.UNAVAILABLE, "SUPERVISOR_DATABASES_FILE")
+    assert (
+        commands(tmp_path, listed({"eu": blank_db}, eu=nowhere))("migrate", "--skip-down").code
+        == exit_codes.UNAVAILABLE
+    )
+
+    cli = commands(tmp_path, listed({"eu": blank_db, "us": db}, eu=nowhere))
+    pod = Service(db, arguments=["--database", "eu"], processes=1, databases_file=tmp_path / "databases")
+    del pod.env["SUPERVISOR_DATABASE_URL"]
+    with pod:
+        pod.wait_event("database.unreachable")
+        (tmp_path / "back").write_text(listed({"eu": blank_db, "us": db}))
+        (tmp_path / "back").replace(tmp_path / "databases")
+        assert pod.wait_exit(30) == exit_codes.CONFIG  # the database is back, but not migrated
+        assert "supervisor migrate" in pod.tail()
+    assert cli(*late, "--json").document["named"] == "eu"
+
+    blank_db.execute("insert into supervisor.migration (version, name) values (9999, 'of a later release')")
+    assert cli("migrate", "--skip-down").code == exit_codes.CONFIG  # only an outage is passed over
+    assert "newer than this release" in cli(*late).out
+
+
 def test_a_frozen_database_holds_up_no_other(fleet: Fleet, tmp_path: Path) -> None:
     with Proxy(fleet["eu"].conninfo) as proxy:
         cli = commands(tmp_path, listed(fleet, eu=proxy.conninfo))

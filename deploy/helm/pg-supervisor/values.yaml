@@ -34,7 +34,8 @@ resources:
   limits: {memory: 512Mi}
 tmpSize: 256Mi
 
-# The Job that runs before each install and upgrade.
+# The Job that runs before each install and upgrade. With `databases` it skips those that are down (--skip-down), and
+# each database has one more Job, which tries until it is migrated (--keep-newer). The chart adds these flags to args.
 migration:
   enabled: true
   args: [migrate]
@@ -44,6 +45,7 @@ migration:
     limits: {memory: 256Mi}
 
 # Checks the new handlers against the jobs that wait, before the migration. A problem stops the deploy.
+# A database that was down is checked when it is back. A problem then stops only its migration, and its Job fails.
 check:
   enabled: false
   args: [check, --if-migrated, --fail-on, problem]

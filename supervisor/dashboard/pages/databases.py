@@ -9,6 +9,7 @@ import math
 import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 from supervisor.dashboard.error_pages import problem
@@ -17,6 +18,7 @@ from supervisor.dashboard.pages import overview
 from supervisor.dashboard.pages.queues import MINUTES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable, SupervisorError
 
 _WAIT_S: Final = 1.0
@@ -50,6 +52,16 @@ class DatabaseLine:
         elif not recent or waited_s >= _SILENT_S:
             return {"state": "slow" if waited_s < _SILENT_S else "down", "reason": f"no answer for {waited_s:.0f} s."}
         return self._last
+
+    async def may_have_given(self, job_id: int) -> bool:
+        """Whether the database gave out this id before it had its name, or does not say so in time."""
+        try:
+            found = await self._answers.soon(
+                "identity", _RECENT_S, partial(self._answers.pool.look, naming.identity), _WAIT_S
+            )
+        except SupervisorError:
+            return True
+        return found is None or found.name is None or job_id <= found.earlier_ids
 
     async def _ask(self) -> None:
         try:

@@ -313,6 +313,13 @@ class Asker:
         """Each sequence: its name, the share of its numbers that is used, its type, and whether it cycles."""
         return [(row[0], row[1], row[2], row[3]) for row in await self._rows("doctor_ids")]
 
+    async def first_id(self) -> int | None:
+        """The smallest id of all stored jobs. None if there is no job, or this role may not read them."""
+        if await self.lacks([(table, "select") for table in ("job", "history", "dead_letter")], []):
+            return None
+        [[first]] = await self._rows("doctor_first_id")
+        return None if first is None else int(first)
+
     async def health(self) -> health_sql.TableHealth:
         """Sizes of tables, dead rows, old snapshots and replication slots."""
         async with self._asking():

@@ -70,6 +70,14 @@ select s.sequencename::text, (s.last_value - s.min_value)::float8 / nullif((s.ma
  order by 1
 
 
+-- doctor_first_id: read the smallest id of all stored jobs.
+--
+-- Returns  one row; null if there is no job.
+-- Locks    none that holds up a write.
+select least((select min(id) from {schema}.job), (select min(id) from {schema}.history),
+             (select min(id) from {schema}.dead_letter))
+
+
 -- doctor_indexes: list the indexes, and find those that a claim would have to write.
 --
 -- Returns  table, index, whether it is valid, whether it depends on a column that a claim changes (then no claim can be

@@ -71,6 +71,7 @@ class MigrationReport:
         functions_of: The newer release whose functions were left as they are. None if there is none.
         roles: The roles that were granted their rights.
         named: The name that the database has got now. None if it has got none, or had it before.
+        earlier_ids: The last job id that it gave out before it got that name; else 0.
     """
 
     schema: str
@@ -81,6 +82,7 @@ class MigrationReport:
     functions_of: str | None = None
     roles: tuple[str, ...] = ()
     named: str | None = None
+    earlier_ids: int = 0
 
 
 class Installed(NamedTuple):
@@ -249,11 +251,11 @@ def _migrate(
     granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
     cur.execute(citus.two_phase(schema, TABLES).encode())
-    named = None
+    named, earlier_ids = None, 0
     if database_name is not None and naming.identity(conn, schema).name != database_name:
         cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())
-        named = database_name
-    return MigrationReport(schema, before, known, tuple(applied), install, kept, granted, named)
+        named, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
+    return MigrationReport(schema, before, known, tuple(applied), install, kept, granted, named, earlier_ids)
 
 
 def functions_match(found: Installed, schema: str) -> bool:

@@ -24,12 +24,22 @@ from supervisor.runtime.id_ranges import check_database_name, ids_of
 REFUSED: Final = "PSN01"
 """The SQLSTATE with which `naming` refuses a name."""
 
-_STORED: Final = """(
-        select substring(pg_catalog.obj_description(c.oid, 'pg_class') from '^database ([^,]+), earlier ids')
+EARLIER_IDS: Final = (
+    "the job ids up to {last} are from before this database had a name, so another database may have the same ones"
+)
+EARLIER_IDS_REMEDY: Final = (
+    "look such an id up only on the database that gave it out. Any other may answer with another tenant's job, until "
+    "these jobs are deleted"
+)
+
+_COMMENT: Final = """(
+        select substring(pg_catalog.obj_description(c.oid, 'pg_class') from 'PATTERN')
           from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
          where n.nspname = {schema_literal} and c.relname = 'job_id_seq')"""
+_STORED: Final = _COMMENT.replace("PATTERN", "^database ([^,]+), earlier ids")
 _IDENTITY: Final = (
-    f"select {_STORED}, current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
+    f"select {_STORED}, coalesce({_COMMENT.replace('PATTERN', 'earlier ids up to ([0-9]+)$')}::bigint, 0), "
+    "current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
 )
 _OTHER: Final = (
     "the database at the address of {wanted} is named {stored}, and has the job ids of that name: correct the address "
@@ -69,10 +79,12 @@ class DatabaseIdentity(NamedTuple):
     Attributes:
         name: The name that `migrate` gave it. None if it has none, or no queue.
         place: Equal for all addresses of one database, until its server restarts.
+        earlier_ids: The last id outside of its range that it gave out before it had the name. 0 if there is none.
     """
 
     name: str | None
     place: tuple[str, str]
+    earlier_ids: int
 
     def require(self, name: str | None, schema: str) -> None:
         """Raise SettingsInvalid if the database is expected to be *name*, and has another name."""
@@ -98,14 +110,14 @@ def naming(schema: str, name: str) -> str:
 
 def identity(conn: Connection[Any], schema: str) -> DatabaseIdentity:
     """Ask which database this is. It needs no right, and no schema."""
-    [(name, *place)] = conn.cursor(row_factory=tuple_row).execute(_question(schema)).fetchall()
-    return DatabaseIdentity(name, tuple(place))
+    [(name, earlier, *place)] = conn.cursor(row_factory=tuple_row).execute(_question(schema)).fetchall()
+    return DatabaseIdentity(name, tuple(place), earlier)
 
 
 async def identity_async(conn: AsyncConnection[Any], schema: str) -> DatabaseIdentity:
     """Do what `identity` does, on an async connection."""
-    [(name, *place)] = await (await conn.cursor(row_factory=tuple_row).execute(_question(schema))).fetchall()
-    return DatabaseIdentity(name, tuple(place))
+    [(name, earlier, *place)] = await (await conn.cursor(row_factory=tuple_row).execute(_question(schema))).fetchall()
+    return DatabaseIdentity(name, tuple(place), earlier)
 
 
 def _question(schema: str) -> bytes:

@@ -5,6 +5,7 @@ from typing import Final
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.db.schema.migrate import check_version, functions_match, known_version
+from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
 from supervisor.db.schema.rights import FUNCTIONS, TABLES
 from supervisor.db.schema.roles import names
 from supervisor.doctor.context import Context
@@ -12,6 +13,7 @@ from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime import id_ranges
+from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import count, size
 from supervisor.runtime.version import older
 
@@ -31,7 +33,7 @@ async def schema(context: Context) -> Iterable[Verdict]:
         return [
             problem(
                 f"schema {context.schema} {what}, this release needs version {known_version()} and its functions",
-                "`supervisor migrate`, or correct SUPERVISOR_DATABASE_URL and SUPERVISOR_SCHEMA",
+                f"`supervisor migrate`, or correct {address_setting()} and SUPERVISOR_SCHEMA",
             )
         ]
     except SchemaTooNew as newer:
@@ -211,15 +213,15 @@ _NEW_NAME = (
 
 
 async def _name(context: Context) -> list[Verdict]:
-    if (name := context.settings.database_name) is None:
-        return []
-    identity = await context.db.identity()
+    name, identity = context.settings.database_name, await context.db.identity()
     try:
         identity.require(name, context.schema)
     except SettingsInvalid as error:
         what, _, remedy = error.problems[0].partition(": ")
         return [problem(what, remedy)]
-    if identity.name is not None or name == id_ranges.DEFAULT:
+    if identity.earlier_ids and (first := await context.db.first_id()) and first <= identity.earlier_ids:
+        return [note(EARLIER_IDS.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
+    if identity.name is not None or name in (None, id_ranges.DEFAULT):
         return []
     what = f"the job ids are not those of the name {name}, so another database may have the same ones"
     return [warning(what, f"`supervisor migrate --database {name}`")]

@@ -34,12 +34,12 @@ pg-supervisor/database: {{ include "pg-supervisor.slug" . | quote }}
 {{- end }}
 
 {{/*
-An object's metadata. Optional: "suffix" and "of" for the name, "component", more "labels" and "annotations".
+An object's metadata. Optional: its "name", or "suffix" and "of" for it; "component", more "labels" and "annotations".
 "late" makes Argo CD apply the object after the migration.
 */}}
 {{- define "pg-supervisor.metadata" -}}
 metadata:
-  name: {{ include "pg-supervisor.objectName" . }}
+  name: {{ .name | default (include "pg-supervisor.objectName" .) }}
   {{- if not .root.Values.kustomize }}
   namespace: {{ quote .root.Release.Namespace }}
   {{- end }}

@@ -43,14 +43,14 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* A container up to its first variables; the caller may add more. Optional: the ConfigMap with its "settings". */}}
+{{/* A container up to its first variables; the caller may add more. Optional: the ConfigMap with its "settings", one more "flag". */}}
 {{- define "pg-supervisor.container" -}}
 {{- $values := .root.Values -}}
 {{- $tag := ternary "" ($values.image.tag | default .root.Chart.AppVersion) $values.kustomize -}}
 {{- $image := list $values.image.repository $tag | compact | join ":" -}}
 image: {{ list $image $values.image.digest | compact | join "@" | toYaml }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
-args: {{ .own.args | default (list .component) | toJson }}
+args: {{ concat (.own.args | default (list .component)) (list .flag | compact) | toJson }}
 resources:
   {{- toYaml .own.resources | nindent 2 }}
 securityContext:
@@ -72,6 +72,23 @@ env:
   {{- end }}
   - name: {{ if $values.databases }}SUPERVISOR_DATABASES_FILE{{ else }}SUPERVISOR_DATABASE_URL_FILE{{ end }}
     value: /run/secrets/supervisor/{{ .own.database.key | default $values.database.key }}
+{{- end }}
+
+{{/* The containers and volumes of a migration's pod. Optional: "flags", with one for "check" and one for "migrate". */}}
+{{- define "pg-supervisor.migrationContainers" -}}
+{{- $values := .root.Values -}}
+{{- if $values.check.enabled -}}
+{{- $own := merge (dict "database" $values.migration.database) $values.check -}}
+{{- $check := merge (dict "own" $own "mountsOnly" true "flag" (.flags).check) (omit . "own") -}}
+initContainers:
+  - name: check
+    {{- include "pg-supervisor.container" $check | nindent 4 }}
+{{ include "pg-supervisor.volumes" $check }}
+{{ end -}}
+containers:
+  - name: migrate
+    {{- include "pg-supervisor.container" (merge (dict "flag" (.flags).migrate) .) | nindent 4 }}
+{{ include "pg-supervisor.volumes" . }}
 {{- end }}
 
 {{- define "pg-supervisor.probes" -}}

@@ -4,6 +4,9 @@
 {{- $it := dict "root" . "component" "migrate" "suffix" "migrate" "own" .Values.migration "annotations" $hook
   "settings" (print $name "-settings")
 }}
+{{- if .Values.databases }}
+{{- $_ := set $it "flags" (dict "check" "--skip-down" "migrate" "--skip-down") }}
+{{- end }}
 {{- if not .Values.kustomize }}
 {{- /*
 Helm runs a hook before it creates or updates any other object. So the Job gets its own copies of what it needs.
@@ -35,15 +38,29 @@ spec:
     spec:
       {{- include "pg-supervisor.pod" $it | nindent 6 }}
       restartPolicy: Never
-      {{- if .Values.check.enabled }}
-      {{- $check := merge (dict "own" (merge (dict "database" .Values.migration.database) .Values.check) "mountsOnly" true) (omit $it "own") }}
-      initContainers:
-        - name: check
-          {{- include "pg-supervisor.container" $check | nindent 10 }}
-      {{- include "pg-supervisor.volumes" $check | nindent 6 }}
-      {{- end }}
-      containers:
-        - name: migrate
-          {{- include "pg-supervisor.container" $it | nindent 10 }}
-      {{- include "pg-supervisor.volumes" $it | nindent 6 }}
+      {{- include "pg-supervisor.migrationContainers" $it | nindent 6 }}
+{{- range $of := .Values.databases }}
+{{- $it := dict "root" $ "of" $of "component" "migrate" "suffix" "migrate" "own" $.Values.migration "late" true
+  "settings" (print $name "-settings") "flags" (dict "migrate" "--keep-newer")
+}}
+{{- /* Kubernetes cannot change a Job, so each release has new ones. A label holds the name, and takes 63 characters. */}}
+{{- $digest := list $of $.Values $.Chart.Version $.Release.Revision | toJson | sha256sum | trunc 8 }}
+{{- $own := printf "%s-%s" (include "pg-supervisor.objectName" $it | trunc 54 | trimSuffix "-") $digest }}
+---
+# Migrates one database if it was down for the Job above, and tries until it is back. Its new pods wait for that, and
+# its old ones stay. This is no hook, so the other databases roll out meanwhile.
+#
+# `helm rollback` runs this Job of the previous release again, which leaves a newer schema as it is.
+apiVersion: batch/v1
+kind: Job
+{{ include "pg-supervisor.metadata" (merge (dict "name" $own) $it) }}
+spec:
+  backoffLimit: 2147483647
+  template:
+    {{- include "pg-supervisor.podMetadata" $it | nindent 4 }}
+    spec:
+      {{- include "pg-supervisor.pod" $it | nindent 6 }}
+      restartPolicy: OnFailure
+      {{- include "pg-supervisor.migrationContainers" $it | nindent 6 }}
+{{- end }}
 {{- end }}
