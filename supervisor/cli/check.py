@@ -29,7 +29,7 @@ def check(
     ] = None,
     ignore_kind: Annotated[
         list[str] | None,
-        typer.Option(metavar="KIND", help="A kind that another service runs; repeatable.", show_default=False),
+        typer.Option(metavar="KIND", help="A kind that another supervisor runs; repeatable.", show_default=False),
     ] = None,
     dead: Annotated[
         bool, typer.Option("--dead", help="Check dead and cancelled jobs too, as a retry would find them.")

@@ -31,7 +31,7 @@ Plan = Annotated[
     ),
 ]
 RunDir = Annotated[
-    str | None, typer.Option(metavar="DIR", help="Directory of the service's run file.", show_default=False)
+    str | None, typer.Option(metavar="DIR", help="Directory of the supervisor's run file.", show_default=False)
 ]
 JobId = Annotated[int, typer.Argument(metavar="ID", help="The job.", show_default=False)]
 Decrypt = Annotated[

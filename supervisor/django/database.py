@@ -45,7 +45,7 @@ def database_name(alias: str) -> str:
 def worker_database() -> str | None:
     """The alias of the database whose jobs this process runs, for your router. None in other processes.
 
-    A service has one if it was started with `--database ALIAS`. In `drain` it is that of the drain's connection.
+    A supervisor has one if it was started with `--database ALIAS`. In `drain` it is that of the drain's connection.
     """
     alias = drained_alias.get() or os.environ.get(NAME_VARIABLE)
     if not alias or alias in connections:

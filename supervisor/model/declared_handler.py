@@ -58,9 +58,9 @@ class Handler(BoundHandler[P]):
         is_async: Whether it is an `async def`; a plain one runs in a thread.
         timeout: Seconds until a run is asked to stop; None for no limit.
         kill_after: Seconds from then until its process is killed. If the handler does not set it, this is the default
-            of the service's setting.
+            of the supervisor's setting.
         own_kill_after: The same, but None if the handler does not set it.
-        backoff: A Backoff, a function of the attempt, or None for the service's own.
+        backoff: A Backoff, a function of the attempt, or None for the supervisor's own.
         retry_on: Its waits by exception class; None in it means no further attempt.
         model: The pydantic model of its payload.
         module: Where it was declared.

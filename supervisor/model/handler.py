@@ -121,9 +121,9 @@ def handler(
             starts again after a death that it may have caused.
         timeout: How long a run may take, in seconds or as a timedelta.
         kill_after: Seconds after the timeout. If the handler has not stopped by then, its process is killed. None means
-            the service's setting.
+            the supervisor's setting.
         backoff: The wait between attempts: a Backoff, or a function of the attempt (1, 2, ...) that returns seconds or
-            a timedelta. None means the service's setting.
+            a timedelta. None means the supervisor's setting.
         aliases: Former kinds. Jobs that are stored under them run here too.
         unique_key: At most one job with this key is queued or running. Like all keys, it may name arguments in
             braces, as in "sync:{account}".

@@ -51,7 +51,7 @@ _CHANGED = (NAME_VARIABLE, "SUPERVISOR_DATABASE_URL", "SUPERVISOR_DATABASES", _L
 class Command(BaseCommand):
     """Runs a command of pg-supervisor."""
 
-    help = "Run the job service, or any other command of `supervisor`: manage.py supervisor --help"
+    help = "Run a supervisor, or any other command of `supervisor`: manage.py supervisor --help"
     requires_system_checks = ()
 
     def run_from_argv(self, argv: list[str]) -> None:
