@@ -30,7 +30,7 @@ from supervisor.wire.messages import (
     BootFailed,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker.leftovers import exit_functions, forks, programs, terminal
+from supervisor.worker.leftovers import exit_functions, forks, programs
 from supervisor.worker.main import Worker, WorkerConfig
 
 _LEAST_EXIT_S: Final = 0.5
@@ -56,7 +56,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), questions.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
-        terminal.notice()
         program_marks.share_through(config.metrics_dir)
         programs.follow(program_marks.of_worker(config.parent, config.number))
         preload = sys.modules.get("supervisor.worker.preload")

@@ -2,7 +2,6 @@
 
     programs.py         programs and forks end with the run that is stopped, or with their worker
     forks.py            a fork of a worker has none of its signal handlers, sockets and shared memory
-    terminal.py         Ctrl-C does not reach the programs and forks of jobs
     directory.py        a job that changes the working directory is named, and the directory is changed back
     context.py          each job has its own decimal context
     seeds.py            each worker has its own random numbers

@@ -1,6 +1,6 @@
 """Makes a fork of a worker an ordinary process. Handlers fork through `multiprocessing`, or with `os.fork`.
 
-    signals      have their usual effect again, except SIGINT in a terminal; the worker does not hear of them
+    signals      have their usual effect again, and the worker does not hear of them
     descriptors  of the worker lead to /dev/null: its channel, connections, lifeline and event loop
     scoreboard   is unmapped
     connections  of Django and SQLAlchemy are forgotten, so that the fork opens its own
@@ -27,7 +27,6 @@ from supervisor.runtime import log
 from supervisor.runtime.platform import this_process
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import forget_connections
-from supervisor.worker.leftovers import terminal
 
 # By name: Windows lacks some, and imports this module for `supervisor.testing`.
 _SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")]
@@ -95,10 +94,8 @@ def _clean(board: Scoreboard) -> None:
             return
         inside = True
         signal.set_wakeup_fd(-1)
-        # A program that the fork executes would inherit SIG_IGN, so Ctrl-C gets a function that does nothing.
-        interrupt = (lambda *_: None) if terminal.attached else signal.default_int_handler
         for number in _SIGNALS:
-            signal.signal(number, interrupt if number == signal.SIGINT else signal.SIG_DFL)
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         faulthandler.disable()
         log.copy_to(None)
         board.close()

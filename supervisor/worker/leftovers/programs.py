@@ -16,16 +16,17 @@ start. What a library starts from C has no mark there.
 Always true: a call that waits for a program raises CancelledError if the program is ended for its run. So a handler
 that ignores exit codes does not go on with half of the work.
 
-Elsewhere: programs that are meant to stay (model/outlive.py); the end of such a run (worker/run.py); Ctrl-C
-(terminal.py).
+Elsewhere: programs that are meant to stay (model/outlive.py); the end of such a run (worker/run.py).
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import multiprocessing.util
+import operator
 import os
 import signal
 import subprocess
@@ -41,7 +42,6 @@ from supervisor.model.outlive import outlived
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import way
 from supervisor.wire import program_marks
-from supervisor.worker.leftovers import terminal
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
@@ -51,6 +51,7 @@ GRACE_S: Final = 1.0
 SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
 _LOOK_EVERY_S: Final = 0.05
+_NEW_SESSION, _PROCESS_GROUP, _PREEXEC_FN = 15, 16, 21  # among the arguments of subprocess._fork_exec
 _POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
 _HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
 
@@ -144,18 +145,15 @@ def wrap_starts() -> None:
     """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
     popen: Any = subprocess.Popen
     # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
-    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"], terminal.fork_exec_apart)
+    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"], _fork_exec_apart)
     popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
-    os.posix_spawn = _marking(os.posix_spawn, terminal.spawn_apart)
-    os.posix_spawnp = _marking(os.posix_spawnp, terminal.spawn_apart)
+    os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn, _spawn_apart), _marking(os.posix_spawnp, _spawn_apart)
     os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
     if way().inherited:
-        multiprocessing.util.spawnv_passfds = _marking(
-            multiprocessing.util.spawnv_passfds, terminal.with_sigint_blocked
-        )
+        multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
     else:  # that function cannot begin a session, but the one that it calls can
         below = vars(sys.modules["_posixsubprocess"])
-        below["fork_exec"] = _marking(below["fork_exec"], terminal.fork_exec_apart)
+        below["fork_exec"] = _marking(below["fork_exec"], _fork_exec_apart)
     os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
 
 
@@ -180,8 +178,7 @@ def use_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Let *loop* wait for the programs of stopped runs."""
     global _loop
     _loop = loop
-    # uvloop starts programs from C, and on macOS without the hooks of a fork.
-    if terminal.attached or not way().inherited:
+    if not way().inherited:  # uvloop starts programs from C, and on macOS without the hooks of a fork
         vars(loop).update({name: _noting(getattr(loop, name)) for name in ("subprocess_exec", "subprocess_shell")})
 
 
@@ -218,14 +215,13 @@ def _for_all_jobs() -> bool:
     return any(module.endswith(_POOLS + _HELPERS) for module in inner)
 
 
-def _marking(start: Callable[..., int], apart: Callable[..., int]) -> Any:
-    """Wrap *start*, which returns a pid. *apart* calls it so that signals to the worker's group miss the program."""
+def _marking(start: Callable[..., int], apart: Callable[..., int] = operator.call) -> Any:
+    """Wrap *start*, which returns a pid. *apart* calls it so that the program leads a session, if that is possible."""
 
     @functools.wraps(start)
     def marking(*arguments: Any, **options: Any) -> Any:
-        begin = functools.partial(apart, start) if terminal.attached else start
         if _marks is None:
-            return begin(*arguments, **options)
+            return start(*arguments, **options)
         mark = _marks.for_program()
         if not _marks.way.inherited and mark != _marks.none:
             pid = apart(start, *arguments, **options)
@@ -234,21 +230,36 @@ def _marking(start: Callable[..., int], apart: Callable[..., int]) -> Any:
         with _marks.turn:
             _marks.way.take(mark)
             try:
-                return begin(*arguments, **options)
+                return start(*arguments, **options)
             finally:
                 _marks.way.take(_marks.own)
 
     return marking
 
 
+def _fork_exec_apart(start: Callable[..., int], /, *arguments: Any) -> int:
+    # A `preexec_fn` may begin a session or a group itself, which a leader cannot.
+    if arguments[_PROCESS_GROUP] == -1 and arguments[_PREEXEC_FN] is None:
+        arguments = (*arguments[:_NEW_SESSION], True, *arguments[_NEW_SESSION + 1 :])
+    return start(*arguments)
+
+
+def _spawn_apart(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
+    if "setpgroup" not in options:
+        with contextlib.suppress(NotImplementedError):  # this C library cannot
+            return start(*arguments, **{**options, "setsid": True})
+    return start(*arguments, **options)
+
+
 def _noting(start: Callable[..., Awaitable[tuple[asyncio.SubprocessTransport, Any]]]) -> Any:
     """Wrap a method with which an event loop starts a program."""
 
     async def noting(*arguments: Any, **options: Any) -> Any:
-        apart = terminal.loop_options_apart(options)
-        if _marks is None or _marks.way.inherited or (mark := _marks.for_program()) == _marks.none:
-            return await start(*arguments, **(apart if terminal.attached else options))
-        transport, protocol = await start(*arguments, **apart)
+        if _marks is None or (mark := _marks.for_program()) == _marks.none:
+            return await start(*arguments, **options)
+        if options.get("preexec_fn") is None:
+            options["start_new_session"] = True
+        transport, protocol = await start(*arguments, **options)
         _marks.note(transport.get_pid(), mark)
         return transport, protocol
 
@@ -271,7 +282,7 @@ def _waiting(wait: Callable[..., Any]) -> Any:
 
 def _system(system: Callable[[Any], int], command: Any) -> int:
     """Do what `os.system` does, but with a start that is apart from the wait."""
-    if _marks is None and not terminal.attached:
+    if _marks is None:
         return system(command)
     code = subprocess.Popen(command, shell=True, close_fds=False, restore_signals=False).wait()  # noqa: S602
     return code << 8 if code >= 0 else -code
