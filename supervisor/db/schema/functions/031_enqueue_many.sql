@@ -312,9 +312,12 @@ begin
       from jsonb_array_elements(enqueue_many.jobs) as e (job),
            (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
 
-    -- The trigger stays silent until the end, when one wake-up is sent per queue. A failure undoes this setting too.
-    perform set_config('pg_supervisor.quiet', 'on', true);
-    v_ids := array(select nextval('{schema}.job_id_seq') from generate_series(1, v_has.jobs));
+    -- Unique keys take several inserts. Then the trigger stays silent, and one wake-up per queue is sent at the end. A
+    -- failure undoes this setting too.
+    if v_has.keyed > 0 then
+        perform set_config('pg_supervisor.quiet', 'on', true);
+    end if;
+    v_ids := array(select nextval('{schema}.job_id_seq') from (select generate_series(1, v_has.jobs)) n);
     v_answers := v_ids;
     if v_has.keyed < v_has.jobs then
         if v_has.turns and v_has.keyed = 0 then  -- else it is not known yet which jobs are added
@@ -325,15 +328,16 @@ begin
                       from {schema}.new_jobs(enqueue_many.jobs, case when v_each ? 'fair_key' then v_each - 'payload' else v_each end, v_now) n
                      order by n.ord) n;
         end if;
-        with added as (
-            insert into {schema}.job as j (id, run_at, gated, {new_columns}, {kept_names})
-            select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
-                   nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
-              from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-             where n.unique_key is null
-            returning j.queue, j.priority, j.run_at, j.gated)
-        select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_at
-          from (select a.queue, a.priority, min(a.run_at) as at from added a where a.gated is null group by 1, 2) l;
+        insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
+        select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
+               nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
+          from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+         where n.unique_key is null;
+        if v_has.keyed > 0 then
+            select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_at
+              from (select n.queue, n.priority::smallint, min(n.run_at) as at from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+                     where n.unique_key is null and not n.gated group by 1, 2) l;
+        end if;
     end if;
     v_singly := v_has.keyed > 0;
     if v_has.keyed >= c_set_from and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
@@ -403,7 +407,7 @@ begin
        from unnest(v_queues, v_priorities, v_at) as b (queue, priority, at)
       where b.at is not null
       group by b.queue;
-    return query select a.ord::integer, a.id, a.id = v_ids[a.ord] from unnest(v_answers) with ordinality as a (id, ord);
+    return query select a.ord, a.id, a.id = v_ids[a.ord] from (select generate_subscripts(v_answers, 1), unnest(v_answers)) as a (ord, id);
 end
 $fn$;
 

@@ -81,7 +81,7 @@ language plpgsql as $fn$
 begin
     -- The limit is for a clock that has been set back.
     perform pg_sleep(least(extract(epoch from max(p.at) - clock_timestamp()), count(*) * 0.00001))
-       from unnest(p_places) as p (at)
+       from (select unnest(p_places)) as p (at)
      having max(p.at) > clock_timestamp();
 end
 $fn$;

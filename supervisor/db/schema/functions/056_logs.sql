@@ -16,6 +16,7 @@ create or replace function {schema}.store_logs(
 ) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
+    v_until   constant timestamptz := clock_timestamp() + make_interval(secs => p_for_s);
     v_id      bigint;
     v_deleted bigint[];
     v_erased  bigint[] := '{}';
@@ -30,14 +31,15 @@ begin
     end if;
     v_deleted := array(select x.id from {schema}.deleted_job x where x.id = any (p_ids));
     insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, call_id, worker, expires_at)
-    select r.*, p_worker, clock_timestamp() + make_interval(secs => p_for_s)
-      from unnest(p_ids, p_claims, p_attempts, p_logged, p_lines, p_calls) as r (id, claims, attempt, logged, lines, call_id)
+    select r.*, p_worker, v_until
+      from (select unnest(p_ids), unnest(p_claims), unnest(p_attempts), unnest(p_logged), unnest(p_lines), unnest(p_calls))
+           as r (id, claims, attempt, logged, lines, call_id)
      where r.id <> all (v_deleted)
        and (r.call_id is null or r.call_id <> all (v_erased))
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
      where l.logged <= excluded.logged;
-    for v_id in select distinct r.id from unnest(p_ids, p_claims) as r (id, claims) where r.claims > p_most loop
+    for v_id in select distinct r.id from unnest(p_ids, p_claims) as r (id, claims) where p_most < any (p_claims) and r.claims > p_most loop
         delete from {schema}.run_log l where l.job_id = v_id and l.claims = any (array(
             select x.claims from {schema}.run_log x where x.job_id = v_id
              order by x.claims desc offset p_most for update skip locked));
