@@ -372,6 +372,24 @@ def test_a_bulk_of_thousands_tells_each_queue_once(db: Database, conn: Conn, key
     assert db.value(COUNT) == 5000
 
 
+@pytest.mark.parametrize("keyed", [0, 1, 30])
+def test_a_bulk_with_options_tells_each_queue_once_from_where_to_look(db: Database, conn: Conn, keyed: int) -> None:
+    jobs = [
+        {"kind": "k", "queue": "now", "priority": 1, "tags": ["a"]},
+        {"kind": "k", "queue": "now", "priority": 2, "delay": 60},
+        {"kind": "k", "queue": "now", "priority": 3, "ordering_key": "parked"},
+        {"kind": "k", "queue": "later", "delay": 60},
+        *({"kind": "k", "queue": "now", "unique_key": f"u{n}"} for n in range(keyed)),
+    ]
+    ear = Ear(db)
+    many(conn, jobs)
+    told = [(one["queue"], one["priorities"], one["at"]) for one in ear.heard() if not one.get("gate")]
+    assert sorted(told) == db.rows(
+        "select queue, array_agg(distinct priority), extract(epoch from min(run_at))::float8"
+        " from supervisor.job where gated is null group by 1 order by 1"
+    )
+
+
 def test_nobody_is_told_when_nobody_waits(db: Database, conn: Conn) -> None:
     ear = Ear(db, waiting=False)
     call(conn, "'k'")

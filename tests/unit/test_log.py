@@ -96,6 +96,14 @@ def test_records_of_other_packages_take_the_same_way(pipe: Pipe) -> None:
     assert record["logger"] == "psycopg.pool"
 
 
+def test_a_filter_that_a_project_puts_on_our_handler_applies(pipe: Pipe) -> None:
+    log.configure("json", "info", stream=pipe.stream)
+    logging.getLogger().handlers[0].addFilter(lambda record: record.name != "noisy")
+    logging.getLogger("noisy").info("left out")
+    logging.getLogger("shop").info("shown")
+    assert [record["event"] for record in pipe.records()] == ["shown"]
+
+
 def test_handlers_that_a_project_gave_to_logging_go_on_beside_ours(pipe: Pipe, tmp_path: Path) -> None:
     own, file = logging.getLogger(), logging.FileHandler(tmp_path / "app.log")
     own.handlers[:] = [file, logging.StreamHandler()]  # the second writes to stderr, as the service does
