@@ -110,6 +110,8 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
+        if run.root is not None and outcome.event == JobEvent.DONE:
+            run.root.let_go()
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
         """Call a plain handler; afterwards run.outcome is set."""
@@ -131,6 +133,8 @@ class Invoker:
             outcome = in_thread(self.failed(run, error, span, HandlerThread(self._loop, run.wait_for)))
         self.ended(run, outcome)
         span.end(outcome)
+        if run.root is not None and outcome.event == JobEvent.DONE:
+            run.root.let_go()
         give_back_pooled_connections()
 
     async def _called(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from supervisor.worker.run import Run
 
 _making: Final = threading.Lock()
+_NOBODY: Final = 0  # no thread has this id
 
 
 class Root:
@@ -134,6 +135,17 @@ class Root:
                 del running[key]
             else:
                 running[key] = outer
+
+    def let_go(self) -> None:
+        """The run has succeeded, and its middleware has returned. Cut the cycles of references among its objects.
+
+        They are then freed at once; the garbage collector needs a tenth of a short job's time for that. Code that has
+        kept the `Job` still reaches all of them, and is refused as too late. While a branch lives, nothing is cut.
+        """
+        run, tree = self._run, self._tree
+        if not tree.others and (tree.conductor is None or tree.conductor.quiet):
+            run.context = run.root = tree.conductor = None
+            tree.root_key = _NOBODY
 
 
 async def _awaiting(value: Awaitable[Any]) -> Any:

@@ -1,0 +1,91 @@
+"""A run that has succeeded needs no garbage collection, and a `Job` that was kept still runs no step."""
+
+import asyncio
+import gc
+import weakref
+from collections.abc import Iterator
+from typing import Any, cast
+
+import pytest
+from structlog.testing import capture_logs
+
+from supervisor import Job, handler
+from supervisor.db.connections.link import Link
+from supervisor.metrics import metrics
+from supervisor.model.handler import registry
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.durable.store import StepStore
+from supervisor.worker.executor import Executor
+from supervisor.worker.job_services import Offers
+from supervisor.worker.needs import KnownNeeds
+from supervisor.worker.run_metrics import RunMetrics
+from tests.support.database import Database
+from tests.support.jobs import enqueue
+from tests.support.queue import Holder
+from tests.support.waiting import wait_until_async
+from tests.unit.test_executor import Returned, claimed
+
+seen: list[Any] = []
+
+
+async def charge() -> int:
+    return 1
+
+
+@handler("freed.watched")
+async def watched(job: Job) -> None:
+    await job.step("charge", charge)
+    seen.append(weakref.ref(cast(Any, job).services.steps.conductor))
+
+
+@handler("freed.kept")
+async def kept(job: Job) -> None:
+    await job.step("charge", charge)
+    seen.append(job)
+
+
+@pytest.fixture(autouse=True)
+def no_collector() -> Iterator[None]:
+    seen.clear()
+    gc.disable()
+    yield
+    gc.enable()
+
+
+async def run_one(db: Database, kind: str) -> None:
+    """Run one job in the slots of a worker, to its success."""
+    holder, board, sink = Holder(db), Scoreboard.create(8), Returned()
+    link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
+    slots = Executor(
+        slots=1,
+        prefetch=0,
+        board=board,
+        counts=RunMetrics(metrics(), board),
+        handlers=registry(),
+        offers=Offers(cast(Any, None), lambda *_: None, StepStore(link, db.schema, lambda: holder.session)),
+        sink=sink,
+        lease_until=lambda: float("inf"),
+        needs=KnownNeeds(link, db.schema),
+    )
+    [job_id] = enqueue(db, kind)
+    [held] = holder.claim().jobs
+    try:
+        slots.take([claimed(job_id, kind, token=held.token)])
+        await wait_until_async(lambda: sink.runs)
+    finally:
+        await link.close()
+        board.close()
+    assert sink.events() == [(job_id, "done")]
+
+
+async def test_what_a_run_has_made_for_its_steps_is_freed_at_its_success(db: Database) -> None:
+    await run_one(db, "freed.watched")
+    await wait_until_async(lambda: seen[0]() is None)
+
+
+async def test_a_job_that_was_kept_runs_no_step_after_its_success(db: Database) -> None:
+    await run_one(db, "freed.kept")
+    with capture_logs() as told, pytest.raises(asyncio.CancelledError):
+        await seen[0].step("again", charge)
+    assert [line["event"] for line in told] == ["step.too_late"]
+    assert db.rows("select name from supervisor.step") == [("charge",)]
