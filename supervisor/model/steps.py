@@ -41,7 +41,8 @@ FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
 """The header of that job, with the id of its latest follow-up."""
 UNDONE_HEADER: Final = "supervisor-undone"
 """Another one of that job: the names of its steps that were undone. Each has the follow-up that last did so: for all
-uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others."""
+uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others. Under "items" that
+object has the uses that were forgotten with them, by the digests of their arguments."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000
@@ -81,6 +82,12 @@ def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> obje
     """The follow-up that last undid this use of the step *name*, or None. *undone* is from `undone_steps`."""
     found = undone.get(name)
     return found.get(f"{turn} {branch}", found.get("all")) if isinstance(found, dict) else found
+
+
+def forgotten_uses(undone: dict[str, Any], name: str) -> dict[str, str]:
+    """The uses of the step *name* that were forgotten with an undone one, by the digests of their arguments."""
+    found = undone.get(name)
+    return found.get("items", {}) if isinstance(found, dict) else {}
 
 
 class Waiting(BaseException):

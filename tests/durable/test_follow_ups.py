@@ -230,6 +230,45 @@ def test_only_the_uses_of_a_name_that_were_undone_get_new_keys(stage, undone, to
     assert len(keys["c"]) == 2
 
 
+@pytest.mark.parametrize("key_as_argument", [False, True])
+@pytest.mark.parametrize("items", ["abcde", "abcdc"])
+def test_a_forgotten_item_of_a_pool_keeps_its_key_whichever_worker_takes_it(stage, items, key_as_argument):
+    """The first worker has had a and c. The first follow-up undoes a, so c is forgotten. The second one undoes c."""
+    keys = {1: [], 2: [], 3: []}
+
+    async def undo(job: Job, ended: Ended):
+        item = "c" if keys[2] else "a"
+        await job.undo(next(step for step in ended.steps if step.value == item), int)
+
+    async def order(job: Job):
+        left, run = list(items), keys[job.token]
+
+        async def book(item, key=None):
+            run.append((item, key or job.step_key()))
+            while item == "b" and len(run) < 3:
+                await asyncio.sleep(0.002)
+            if (item, job.token) == ("c", 1):
+                left.clear()
+                raise OSError("no answer")
+            await asyncio.sleep(0.02)
+            return item
+
+        async def worker():
+            while left:
+                await job.step("book", book, left.pop(0), *([job.step_key("book")] if key_as_argument else []))
+
+        await asyncio.gather(worker(), worker())
+        if job.token == 2:
+            raise Cancel("no")
+
+    stage.play(order, when_dead=declared(undo), max_attempts=1).retry().retry().done()
+    lost = dict(keys[1])["c"]
+    assert [item for item, key in keys[2] if key in dict(keys[1]).values()] == ["c"]
+    assert ("c", lost) in keys[2]
+    assert len({key for _, key in keys[2]}) == len(keys[2]) == 4
+    assert ("c" in dict(keys[3]), lost in [key for _, key in keys[3]]) == (True, False)
+
+
 def test_a_name_that_is_stored_as_undone_keeps_its_keys_when_one_use_is_undone_later(stage):
     keys = []
 

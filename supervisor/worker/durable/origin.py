@@ -116,6 +116,11 @@ def is_blank(digest: str) -> bool:
     return digest.startswith(NO_DIGEST) or not digest.strip(".")
 
 
+def item_of(digest: str) -> str:
+    """The part of *digest* that says best which item a step is for, as `step_undone` in SQL reads it."""
+    return digest.removeprefix(".").partition(".")[0]
+
+
 def is_partial(digest: str) -> bool:
     """Whether calls with this digest may still have different arguments."""
     return _PARTLY in digest

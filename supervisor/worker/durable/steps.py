@@ -39,6 +39,7 @@ from supervisor.model.steps import (
     Afresh,
     Signal,
     Waiting,
+    forgotten_uses,
     inside_step,
     round_of,
     undone_by,
@@ -52,7 +53,7 @@ from supervisor.worker.durable.conductor import Conductor
 from supervisor.worker.durable.forms import ANYTHING, form_of
 from supervisor.worker.durable.function import Invocation, StepFunction
 from supervisor.worker.durable.items import digest_of_item
-from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs
+from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs, item_of
 from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.streams import StreamPart
 from supervisor.worker.durable.transaction import WorkerStepTransaction
@@ -264,9 +265,17 @@ class WorkerSteps:
         if step.origin is None:
             return self._key(call.name, "", step.number)
         origin = Origin.read(step.origin)
+        for name in self._names_of(call.name) if self._undone else ():
+            # A pool may hand out its items anew. A forgotten one takes its key along, and no other one gets that key.
+            uses, item = forgotten_uses(self._undone, name), item_of(origin.digest)
+            if item in uses and self.conductor.journal.is_first_for_item(call, item):
+                turn, _, branch = uses[item].partition(" ")
+                return self._key(call.name, branch, int(turn))
+            if f"{origin.turn} {origin.branch}" in uses.values():
+                return self._key(call.name, origin.branch, origin.turn, f"for {item} ")
         return self._key(call.name, origin.branch, origin.turn)
 
-    def _key(self, name: str, branch: str, turn: int) -> str:
+    def _key(self, name: str, branch: str, turn: int, apart: str = "") -> str:
         job = self.run.job
         round_ = round_of(job.headers)
         where = f"round {round_}{branch} " if round_ or branch else ""
@@ -274,7 +283,7 @@ class WorkerSteps:
         undone = [undone_by(self._undone, one, branch, turn) for one in names]
         if follow_ups := [str(one) for one in undone if one is not None]:
             where += f"undone by {' '.join(follow_ups)} "
-        return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
 
     @cached_property
     def _undone(self) -> dict[str, Any]:
