@@ -252,6 +252,7 @@ def test_a_plain_migrate_grants_again_what_it_installs(db: Database, roles: Role
     assert acls(db) == before
 
 
+@pytest.mark.pg("18")  # the version of pg_restore
 @pytest.mark.parametrize("public_by_default", [True, False])
 def test_a_plain_migrate_grants_again_after_a_restore_without_rights(
     db: Database, roles: Roles, tmp_path: Path, public_by_default: bool
