@@ -389,7 +389,9 @@ begin
     if v_rated is not null then
         perform {schema}.keep_starts(v_rated, p_ids, p_started);
     end if;
-    perform {schema}.steps_ended(p_ids);
+    if exists (select from {schema}.step s where s.job_id = any (p_ids)) then
+        perform {schema}.steps_ended(p_ids);
+    end if;
     if p_hand_on and v_orders is not null and v_held then
         v_in := {schema}.pass_order(v_orders, {schema}.lock_keys({order_gate}, v_orders[1:64]));
         v_orders := null;

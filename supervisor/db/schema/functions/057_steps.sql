@@ -237,9 +237,6 @@ set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
 begin
-    if not exists (select from {schema}.step s where s.job_id = any (p_ids)) then
-        return;
-    end if;
     perform {schema}.drop_given_up(p_ids);
     perform {schema}.forget_received(x.job_id) from (select distinct m.job_id from {schema}.message m where m.job_id = any (p_ids)) x;
     perform {schema}.detach_streams(x.job_id, true)
