@@ -35,7 +35,6 @@ from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import Context, ContextVar
 from functools import lru_cache
 from itertools import compress
-from json.encoder import c_make_encoder, encode_basestring  # type: ignore[attr-defined]
 from typing import Any, Final, Literal, TextIO
 
 from supervisor.runtime.console_line import ConsoleLine
@@ -250,13 +249,12 @@ def _plain(value: Any) -> str:
 
 def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> str:
     try:
-        return "".join(_json_parts(fields, 0))
+        return _encode(fields)
     except ValueError:  # JSON has no NaN and no Infinity, so they become texts
-        return "".join(_json_parts(json.loads(json.dumps(fields, default=_plain), parse_constant=str), 0))
+        return _encode(json.loads(json.dumps(fields, default=_plain), parse_constant=str))
 
 
-# What `json.dumps(fields, default=_plain, ensure_ascii=False, allow_nan=False)` would build again for each line.
-_json_parts = c_make_encoder(None, _plain, encode_basestring, None, ": ", ", ", False, False, False)
+_encode = json.JSONEncoder(default=_plain, ensure_ascii=False, allow_nan=False).encode
 _lines: LogWriter | None = None
 _least = logging.INFO
 _renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_json
