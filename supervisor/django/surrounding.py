@@ -1,14 +1,16 @@
 """To which database a task is added. The first of these that has a queue which takes tasks:
 
     1. the innermost of the caller's own `atomic()` blocks and `on_commit` calls, but not of the default database
-    2. a bare `atomic()`, unless the router names a tenant
-    3. ATOMIC_REQUESTS, unless the usual database has it too, or the router names a tenant
-    4. the usual database (database.py)
+    2. the database that the router names
+    3. a bare `atomic()`
+    4. ATOMIC_REQUESTS, unless the usual database has it too
+    5. the usual database (database.py)
 
 If several databases could have the task and none of them is the inner one, it is refused.
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
-the usual one: the task would wait there for ever.
+the usual one: the task would wait there for ever. If nothing shows which queues the project uses, the task commits
+with its transaction, and the caller is warned.
 
 Elsewhere: the order of the blocks (nesting.py).
 """
@@ -43,12 +45,26 @@ def enqueue_alias() -> str:
     usual = queue_alias()
     if len(connections.settings) == 1:
         return usual
+    alias = _surrounding(usual)
+    if alias != usual and not has_tenant_databases() and not was_served(alias):
+        warnings.warn(
+            f"a task that is enqueued in a transaction of {alias!r} waits in the queue of {alias!r}, which no service "
+            f"has ever run. Start `manage.py supervisor run --database {alias}`, or call "
+            f"`drain(connections[{alias!r}])` in a test. To send such tasks to {usual!r}, let a router's allow_migrate "
+            f"keep the app {LABEL!r} out of {alias!r}",
+            RuntimeWarning,
+            stacklevel=2,
+        )
+    return alias
+
+
+def _surrounding(usual: str) -> str:
     hooks = committed_aliases()
     committed = next(iter(hooks), None)
     own, of_request = _open_transactions(committed)
     if alias := _innermost(own, hooks, usual):
         return alias
-    if routed() not in (None, DEFAULT_DB_ALIAS):  # the other transactions do not hold the rows of this tenant
+    if routed() is not None:  # the other transactions do not hold the rows of this tenant
         return usual
     if DEFAULT_DB_ALIAS in own and (alias := _one_of([DEFAULT_DB_ALIAS], usual)):
         return alias
@@ -64,15 +80,12 @@ def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
         nestings[alias] = max(Nesting(len(hooks), 0), nestings.get(alias) or Nesting(0, 0))
     around = [alias for alias in nestings if alias != DEFAULT_DB_ALIAS and (alias == usual or belongs(alias))]
     # `migrate` gives queues also to the other databases of a project that uses only one.
-    may_have_one = len(around) > 1 and connections[usual].in_atomic_block and is_always(usual)
-    if may_have_one and usual in around:
+    if len(around) > 1 and usual in around and connections[usual].in_atomic_block and is_always(usual):
         around = [alias for alias in around if alias == usual or was_served(alias)]
     inner_first = sorted(around, key=lambda alias: nestings[alias] or Nesting(0, 0), reverse=True)
     takers = (alias for alias in inner_first if alias == usual or _takes_tasks(alias, usual, warn=alias in own))
     if (first := next(takers, None)) is None:
         return None
-    if may_have_one and not any(map(was_served, inner_first)):
-        return usual
     if not all(nestings[alias] for alias in around) and (second := next(takers, None)):
         raise InvalidJob(
             "transaction",

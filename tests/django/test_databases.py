@@ -132,6 +132,24 @@ def test_a_project_with_one_service_loses_no_task(queues):
     assert enqueue_in("two").id.startswith("two:")
 
 
+def test_a_task_in_a_queue_that_no_service_has_run_comes_with_a_warning(queues):
+    """Without a router, a second database may be a tenant's, or may never get a service."""
+    said = r"waits in the queue of 'two'.*run --database two.*drain\(connections\['two'\]\).*allow_migrate"
+    with pytest.warns(RuntimeWarning, match=said):
+        enqueue_in("two")
+    with pytest.warns(RuntimeWarning, match=said), transaction.atomic(using="two"):
+        transaction.on_commit(lambda: add.enqueue(1), using="two")
+    with warnings.catch_warnings(action="error"):
+        with routed(OfTenant):
+            enqueue_in("two")
+        with for_tenant("two", OfRequest):
+            enqueue_in("two")
+        serve(queues["two"])
+        enqueue_in("two")
+        assert (with_jobs(queues), queues["two"].statuses()) == (["two"], {"queued": 5})
+        enqueue_in("default")
+
+
 def test_a_result_names_its_database(queues):
     first = add.enqueue(40, 2)
     second = enqueue_in("two")
@@ -191,7 +209,8 @@ def test_the_transaction_of_a_tenant_comes_before_that_of_the_default_database(q
     enqueue_in("default", "two", rollback=True)
     assert with_jobs(queues) == []
     assert enqueue_in("two", "default").id.startswith("two:")
-    assert enqueue_in(*queues).id.isdecimal()  # no service has run the others
+    assert enqueue_in(*queues).id.startswith("three:")
+    assert enqueue_in("two", "three", "default").id.startswith("three:")
     serve(queues["two"])
     assert enqueue_in(*queues).id.startswith("three:")
 
@@ -288,6 +307,17 @@ def in_request(view):
         BaseHandler().make_view_atomic(view)()
     finally:
         request_finished.send(None)
+
+
+@pytest.mark.parametrize("atomic", [("two",), ("two", "three")])
+def test_the_router_comes_before_atomic_requests_also_if_it_names_the_default_database(queues, monkeypatch, atomic):
+    for alias, db in queues.items():
+        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", alias in atomic)
+        serve(db)
+    for alias in queues:
+        with for_tenant(alias):
+            in_request(lambda: add.enqueue(1))
+        assert queues[alias].statuses() == {"queued": 1}
 
 
 @pytest.mark.parametrize("atomic", [(), ("default", "two"), ("default", "two", "three"), ("two", "three")])
