@@ -184,4 +184,7 @@ def started() -> Iterator[Browser]:
     try:
         yield Browser(driver)
     finally:
+        # The driver ends only the process that it has started, and Debian's headless shell is a child of that script.
+        with suppress(WebDriverException):  # the browser may be gone before it answers
+            driver.execute_cdp_cmd("Browser.close", {})
         driver.quit()
