@@ -25,6 +25,7 @@ import typer
 from supervisor.cli import output
 from supervisor.cli.common import connection
 from supervisor.cli.error_report import exit_code, one_line, say
+from supervisor.db.connections.link import is_outage
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid, SupervisorError
 from supervisor.runtime.address_setting import address_setting
@@ -69,7 +70,7 @@ class EachDatabase(Generic[T]):
         for name, outcome in self._outcomes():
             if isinstance(outcome, SupervisorError):
                 self.failures[name] = outcome
-                say(f"database {name}: {why(outcome)}")
+                say(f"database {name}: {self._why(name)}")
             elif isinstance(outcome, Exception):
                 raise outcome
             else:
@@ -82,7 +83,7 @@ class EachDatabase(Generic[T]):
         """The result for --json: that of each database in the order of the list, and the names of those that failed."""
         return {
             "databases": {
-                name: of_result(self.results[name]) if name in self.results else {"error": why(self.failures[name])}
+                name: of_result(self.results[name]) if name in self.results else {"error": self._why(name)}
                 for name in self.names
             },
             "failed": [name for name in self.names if name in self.failures],
@@ -92,7 +93,7 @@ class EachDatabase(Generic[T]):
         """End the command with the exit code of a failure, if there was one.
 
         Args:
-            skip_down: Go on if the work is done on some databases, and all others could not be reached.
+            skip_down: Go on if the work is done on some databases, and all others are down.
         """
         if not (failed := [name for name in self.names if name in self.failures]):
             return
@@ -104,8 +105,19 @@ class EachDatabase(Generic[T]):
         raise typer.Exit(max(map(exit_code, self.failures.values())))
 
     def _is_down(self, name: str) -> bool:
-        """Whether *name* has not answered at all. A migration that gets no lock raises the same error."""
-        return isinstance(self.failures[name], DatabaseUnavailable) and self._answered.get(name) is None
+        """Whether *name* has had an outage from the start. A migration that gets no lock raises the same error."""
+        return is_outage(self.failures[name]) and self._answered.get(name) is None
+
+    def _why(self, name: str) -> str:
+        """Why *name* has failed, in one line."""
+        error = self.failures[name]
+        if not isinstance(error, DatabaseUnavailable):
+            return one_line(error)
+        if self._answered.get(name) is not None:
+            return mask(error.reason)
+        if self._is_down(name):
+            return mask(f"it is down, or its address in {address_setting()} is wrong: {error.reason}")
+        return mask(f"the login has failed, so check its address in {address_setting()}: {error.reason}")
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
         began, first_s, waiting = time.monotonic(), patience_s(self._settings), list(self.names)
@@ -156,10 +168,3 @@ class EachDatabase(Generic[T]):
             same = [other for other, one in self._answered.items() if one and one.place == found.place]
         if len(same) > 1:
             raise SettingsInvalid([f"{' and '.join(sorted(same))} lead to the same database: list each database once"])
-
-
-def why(error: SupervisorError) -> str:
-    """Why a database of the list has failed, in one line."""
-    if isinstance(error, DatabaseUnavailable):
-        return mask(f"it is down, or its address in {address_setting()} is wrong: {error.reason}")
-    return one_line(error)

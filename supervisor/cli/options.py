@@ -18,7 +18,10 @@ Schema = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 SkipDown = Annotated[
     bool,
-    typer.Option("--skip-down", help="With several databases: name those that are down, but fail only if all are."),
+    typer.Option(
+        "--skip-down",
+        help="With several databases: name those that are down, but fail only if all are. A refused login still fails.",
+    ),
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be changed, and change nothing.")]

@@ -108,7 +108,7 @@ def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
 
 def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
     from supervisor.cli import output
-    from supervisor.errors import DatabaseUnavailable
+    from supervisor.db.connections.link import is_outage
 
     numbers = (*_SUMMED, "oldest", "services")
     table = output.table("Databases", ("database", "state", *numbers), right=numbers)
@@ -122,7 +122,7 @@ def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
         if name in each.results:
             add(name, output.cell("up", "green"), _sum([each.results[name]]))
         else:
-            state = "down" if isinstance(each.failures[name], DatabaseUnavailable) else "refused"
+            state = "down" if is_outage(each.failures[name]) else "refused"
             table.add_row(output.cell(name, "bold"), output.cell(state, "bold red"), *("-" for _ in numbers))
     add("sum", output.cell(f"{len(each.results)} of {len(each.names)}"), _sum(each.results.values()))
     output.console().print(table)

@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 from supervisor.cli.each_database import EachDatabase
 from supervisor.db.schema.migrate import migrate
+from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import exit_codes
 from supervisor.runtime.id_ranges import ids_of
 from supervisor.settings import Settings
@@ -171,6 +172,35 @@ def test_a_rollout_passes_a_database_that_is_down_and_migrates_it_later(
     blank_db.execute("insert into supervisor.migration (version, name) values (9999, 'of a later release')")
     assert cli("migrate", "--skip-down").code == exit_codes.CONFIG  # only an outage is passed over
     assert "newer than this release" in cli(*late).out
+
+
+def test_a_server_that_refuses_the_login_is_not_down_but_one_without_a_free_connection_is(
+    blank_db: Database, db: Database, server: Server, tmp_path: Path
+) -> None:
+    mistakes = {"password": "wrong", "dbname": "missing", "user": "nobody", "sslmode": "requir"}
+    wrong = {name: make_conninfo(db.conninfo, **{name: value}) for name, value in mistakes.items()}
+    server.execute(f'alter database "{blank_db.name}" connection limit 0')
+    cli = commands(tmp_path, listed({"us": db, "full": blank_db}, **wrong))
+    ran = cli("status")
+    states = {row[0]: row[1] for line in ran.out.splitlines() if len(row := line.split()) > 1}
+    expected = {"us": "up", "full": "down", **dict.fromkeys(wrong, "refused")}
+    assert expected.items() <= states.items()
+    assert [name for name in expected if f"database {name}: it is down" in ran.err] == ["full"]
+    with Dashboard(None, env=cli.env) as page:
+        page.wait_json("/", lambda data: [one["state"] for one in data["databases"]] == list(expected.values()))
+
+    ran = commands(tmp_path, listed({"us": db}, eu=wrong["password"]))("migrate", "--skip-down")
+    assert (ran.code, "its address in SUPERVISOR_DATABASES_FILE" in ran.err) == (exit_codes.UNAVAILABLE, True)
+    assert commands(tmp_path, listed({"us": db, "full": blank_db}))("migrate", "--skip-down").code == 0
+
+
+def test_a_database_that_has_answered_is_not_called_down(db: Database) -> None:
+    def blocked(_: Settings) -> dict[str, str]:
+        raise DatabaseUnavailable("migration undone: other transactions held locks")
+
+    each = EachDatabase(Settings.load(databases=listed({"eu": db})), blocked)
+    each.run(None)
+    assert each.document(dict)["databases"] == {"eu": {"error": "migration undone: other transactions held locks"}}
 
 
 def test_a_frozen_database_holds_up_no_other(fleet: Fleet, tmp_path: Path) -> None:

@@ -18,8 +18,9 @@ from supervisor.dashboard.pages import overview
 from supervisor.dashboard.pages.queues import MINUTES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.connections.link import is_outage
 from supervisor.db.schema import naming
-from supervisor.errors import DatabaseUnavailable, SupervisorError
+from supervisor.errors import SupervisorError
 
 _WAIT_S: Final = 1.0
 _SILENT_S: Final = 3.0
@@ -67,7 +68,7 @@ class DatabaseLine:
         try:
             data = await overview.figures(self._answers)
         except SupervisorError as error:
-            state = "down" if isinstance(error, DatabaseUnavailable) else "refused"
+            state = "down" if is_outage(error) else "refused"
             self._last = {"state": state, "reason": problem(error).data["reason"]}
         else:
             workers = sum(len(one["workers"]) for one in data["supervisors"] if one["alive"])

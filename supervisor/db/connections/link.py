@@ -24,6 +24,7 @@ waiting for notifications (listener.py).
 """
 
 import asyncio
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
@@ -51,6 +52,16 @@ _WRONG_SERVER: Final = frozenset({"25006", "57P03", "57P01", "57P02", "53300"})
 IDLE_MS: Final = 10_000
 LOGIN_REFUSED: Final = "the server refuses the password"
 """How the reason of a DatabaseUnavailable begins if the server refuses the password."""
+# A failed connection has no SQLSTATE. In any language, libpq puts two spaces between a server's severity and its text.
+_REFUSAL: Final = re.compile(
+    r":  |fe_sendauth|certificate (verify|for|file)|does not support SSL|invalid (\w+ value|port)"
+)
+_NOT_NOW: Final = re.compile(
+    r"the database system is|not currently accepting|terminating connection|too many|connection slots|out of memory"
+    # These are PgBouncer's.
+    r"|no more connections|cannot connect to server|server login has been failing|server conn crashed"
+    r"|(wait|login)_timeout|shutting down"
+)
 # A role or a database can have other defaults for these settings. Settings that an older server does not know are left
 # out.
 _LIMITS: Final = {
@@ -187,6 +198,16 @@ def why_not(error: psycopg.Error) -> str:
         "changed, restart the process. If SUPERVISOR_DATABASE_URL_FILE names a file with the address, the file is read "
         "again for each connection"
     )
+
+
+def is_outage(error: Exception) -> bool:
+    """Whether *error* can pass by itself: no server has answered, or one has said that it takes no connection now.
+
+    Any other refusal needs a change of the settings, such as that of a password or of the name of a database.
+    """
+    if not isinstance(error, DatabaseUnavailable):
+        return False
+    return not any(_REFUSAL.search(one) and not _NOT_NOW.search(one) for one in error.reason.split("; "))
 
 
 async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
