@@ -3,7 +3,7 @@
     the job's own headers  >  what the hooks return  >  what the running job has inherited
 
 A job names its inherited headers in one more header. So its children get them at any depth, also in a worker that has
-no such hook.
+no such hook. If hooks and parent name no header at all, each of its own is inherited: any of them may be the tenant.
 
 Always true: this is done in the caller's own thread or task, before any statement. A job that cannot get its headers is
 refused, since it would run for another tenant or for none.
@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from supervisor.errors import InvalidHook
 from supervisor.model.hooks import hooks
-from supervisor.model.inherited import inherited_names
+from supervisor.model.inherited import inherited_names, of_application
 from supervisor.model.new_job import NewJob, SimilarJobs
 from supervisor.model.steps import INHERITED_HEADER
 
@@ -37,11 +37,17 @@ def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequ
         of_parent: The headers of the job that adds them, if the context may not know it.
     """
     of_parent = of_parent or parent_headers.get()
-    if not (_HOOKS or of_parent) or not jobs or not (headers := _of_context(of_parent)):
+    if not (_HOOKS or of_parent) or not jobs or not ((headers := _of_context(of_parent)) or _HOOKS):
         return jobs
     if isinstance(jobs, SimilarJobs):
-        return SimilarJobs(jobs.first.inheriting(headers), jobs.payloads, jobs.keys)
-    return [job.inheriting(headers) for job in jobs]
+        return SimilarJobs(jobs.first.inheriting(headers or _all_of(jobs.first)), jobs.payloads, jobs.keys)
+    return [job.inheriting(headers or _all_of(job)) for job in jobs]
+
+
+def _all_of(job: NewJob) -> dict[str, Any]:
+    """The names of the headers of *job*, in the form of `_of_context`. None of them if it has a list of its own."""
+    own = json.loads(job.headers_json)
+    return {} if INHERITED_HEADER in own else dict.fromkeys(of_application(own))
 
 
 def _of_context(of_parent: str | None) -> dict[str, Any]:

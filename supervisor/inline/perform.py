@@ -22,6 +22,7 @@ from supervisor.inline.hooks import concerning, in_one_context, provided
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
+from supervisor.model.inherited import handed_on_by_all
 from supervisor.model.outcome import Outcome
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
@@ -81,7 +82,7 @@ class Performance:
         handler = self._prepare()
         if handler is None:
             return
-        with self._as_parent():
+        with self._as_parent(handler):
             if handler.is_async:
                 own_loop.run(self._await(handler))
             elif self._needs_hooks(handler):
@@ -94,7 +95,7 @@ class Performance:
         handler = self._prepare()
         if handler is None:
             return
-        with self._as_parent():
+        with self._as_parent(handler):
             if handler.is_async:
                 await self._await(handler)
             elif self._needs_hooks(handler):
@@ -103,9 +104,9 @@ class Performance:
                 await asyncio.to_thread(self._call, handler)
 
     @contextmanager
-    def _as_parent(self) -> Iterator[None]:
+    def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
-        outer = parent_headers.set(self.run.job.headers)
+        outer = parent_headers.set(handed_on_by_all([self.run.job.headers], handler.batch_by))
         try:
             yield
         finally:

@@ -176,8 +176,10 @@ def headers_of_batch(kind: str, batch: int | None, batch_by: object) -> tuple[st
     if batch is None:
         raise InvalidHandler(kind, "batch_by needs batch: say how many jobs a call may have, as in batch=100")
     names = tuple(batch_by) if isinstance(batch_by, Iterable) and not isinstance(batch_by, str) else (batch_by,)
-    if not all(isinstance(name, str) and name for name in names):
-        raise InvalidHandler(kind, 'batch_by must be the name of a header, such as "tenant", or a list of names')
+    if not all(isinstance(name, str) and name and "," not in name for name in names):
+        raise InvalidHandler(
+            kind, 'batch_by must be the name of a header, without commas, or a list such as ["tenant", "region"]'
+        )
     return typing.cast("tuple[str, ...]", names)
 
 

@@ -70,7 +70,7 @@ class Handler(BoundHandler[P]):
         more: The keys and limits that it declares, as they are stored.
         arguments: The arguments that keys can name.
         batch: How many jobs one call gets at most; None if each call is for one job.
-        batch_by: The headers that are equal in the jobs of a call; None means all inherited ones.
+        batch_by: The headers that are equal in the jobs of a call; None means the default of `handler`.
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.

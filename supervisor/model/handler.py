@@ -144,9 +144,10 @@ def handler(
         batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
             (docs/batches.md).
         batch_by: The header that the jobs of one call have in common, such as "tenant"; a name or several. Other
-            headers may differ, such as the id of a request. Jobs that the call adds inherit only those that are equal
-            in all its jobs. With None, and for a job that lacks one of these headers, all inherited headers must be
-            equal (docs/tenants.md). With an empty list, any jobs share a call.
+            headers may differ, such as the id of a request. Jobs that the call adds inherit it, and those inherited
+            headers that are equal in all its jobs. With None, and for a job that lacks one of these headers, all
+            inherited headers must be equal. In a worker with an `on_enqueue` hook so must all others, except those of
+            traces and cron (docs/tenants.md). With an empty list, any jobs share a call.
         needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is
             unavailable, they wait and lose no attempts (docs/outages.md). A name may have arguments: "smtp:{tenant}".
         rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks

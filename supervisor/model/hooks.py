@@ -276,6 +276,9 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
     It is called once for each call that enqueues, in the caller's thread or task. A header that the job has itself
     stays, and one whose value is None is left out. Jobs that these jobs add inherit the headers. If the function
     raises, nothing is enqueued.
+
+    Return each name always, with None if it has no value. If neither a hook nor the running job names any header, all
+    that a job gets by `headers=` are inherited.
     """
     hook = Hook(fn)
     if hook.yields or hook.is_async:

@@ -1,4 +1,6 @@
-"""Reads the header that names the inherited headers of a job.
+"""Which headers of a job are inherited, and which must be equal in a batch.
+
+One header names the inherited ones:
 
     ["tenant", "request"]      a list
     '["tenant", "request"]'    its JSON text, as which it passes a broker
@@ -12,10 +14,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from supervisor.errors import InvalidJob
+from supervisor.model.hooks import hooks
 from supervisor.model.steps import INHERITED_HEADER
+
+_OF_TRACES_AND_CRON: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
 
 
 def inherited_names(headers: Mapping[str, Any]) -> list[str]:
@@ -33,28 +38,46 @@ def inherited_names(headers: Mapping[str, Any]) -> list[str]:
     raise InvalidJob(f"headers.{INHERITED_HEADER}", "must be a list of names, or a text with commas between them")
 
 
+def of_application(headers: Mapping[str, Any]) -> list[str]:
+    """The names of *headers*, without those that the queue and tracers add."""
+    return [name for name in headers if name not in _OF_TRACES_AND_CRON and not name.startswith("supervisor-")]
+
+
 def batch_key(headers: str, batch_by: Sequence[str] | None) -> str:
     """A text that is equal for jobs which may share a call of a batch handler. *headers* is JSON.
 
-    A job that lacks a header of *batch_by* is compared by its inherited ones too. So a wrong name mixes no tenants.
+    The inherited headers count. In a program with an `on_enqueue` hook all others do too, since any of them may name
+    a tenant. *batch_by* replaces them only for a job that has all of its headers, so a wrong name mixes no tenants.
     """
-    if not batch_by and INHERITED_HEADER not in headers:
+    has_hook = bool(hooks().enqueues)
+    if not (batch_by or has_hook or INHERITED_HEADER in headers):
         return ""
     own = json.loads(headers)
     try:
         names = inherited_names(own)
     except InvalidJob:  # SQL has stored it, and any of the headers may be meant
         return headers
+    if has_hook:
+        names += of_application(own)
     if batch_by is not None:
         names = [*batch_by] if all(own.get(name) is not None for name in batch_by) else [*batch_by, *names]
     equal = {name: own[name] for name in names if own.get(name) is not None}
     return json.dumps(equal, sort_keys=True) if equal else ""
 
 
-def handed_on_by_all(headers: Sequence[str]) -> str:
-    """The headers that all jobs of one call hand on with the same value. *headers* has those of each job, as JSON."""
-    if len(set(headers)) == 1 or INHERITED_HEADER not in headers[0]:
+def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
+    """What one call hands on: the inherited headers and those of *batch_by*, if they are equal in all its jobs.
+
+    *headers* has those of each job, as JSON.
+    """
+    if batch_by is None:
         return headers[0]
-    first, *others = ({name: own.get(name) for name in inherited_names(own)} for own in map(json.loads, headers))
+    try:
+        first, *others = (
+            {name: own.get(name) for name in (*inherited_names(own), *batch_by)}
+            for own in map(json.loads, dict.fromkeys(headers))
+        )
+    except InvalidJob:  # only jobs with the same headers share this call, and an enqueue in it raises the error
+        return headers[0]
     equal = {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
     return json.dumps({**equal, INHERITED_HEADER: list(equal)})

@@ -80,9 +80,7 @@ async def call_together(
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
-    parent_headers.set(
-        runs[0].job.headers if handler.batch_by is None else handed_on_by_all([run.job.headers for run in runs])
-    )
+    parent_headers.set(handed_on_by_all([run.job.headers for run in runs], handler.batch_by))
     parts = []
     for run in runs:
         # The span of the first job is the current one in the handler.

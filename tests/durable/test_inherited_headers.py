@@ -99,6 +99,37 @@ def test_children_inherit_at_any_depth_and_nothing_else_does(stage, worker_has_t
     assert [kind for kind, value in headers(stage.conn, "private") if value] == ["top"]
 
 
+@pytest.mark.parametrize("nothing", [{}, None])
+def test_if_no_hook_names_a_header_those_of_the_job_are_inherited(stage, nothing):
+    @handler("top")
+    def top() -> None:
+        enqueue(stage.conn, "child", in_=600)
+
+    hooks().enqueues.clear()
+    on_enqueue(lambda: nothing)
+    top.at(headers={"tenant": "a", "tracestate": "of=this"}).enqueue(stage.conn)
+    top.at(headers={"tenant": "b"}).enqueue_many(stage.conn, [{}])
+    top.at(headers={"tenant": "c", "supervisor-inherited": []}).enqueue(stage.conn)
+    plain = top.enqueue(stage.conn).id
+    assert stage.conn.execute("select headers from supervisor.job where id = %s", [plain]).fetchone() == ({},)
+    hooks().enqueues.clear()
+    stage.go()
+    assert [value for kind, value in headers(stage.conn) if kind == "child"] == ["a", "b", None, None]
+    assert [kind for kind, value in headers(stage.conn, "tracestate") if value] == ["top"]
+
+
+def test_a_header_of_batch_by_is_inherited_also_if_sql_has_not_listed_it(stage):
+    @handler("many", batch=5, batch_by="tenant")
+    def many(items: Batch[Item]) -> None:
+        enqueue(stage.conn, "child", in_=600)
+
+    hooks().enqueues.clear()
+    stage.conn.execute("""select supervisor.enqueue('many', headers => '{"tenant": "a", "private": 1}')""")
+    stage.go()
+    assert headers(stage.conn) == [("many", "a"), ("child", "a")]
+    assert headers(stage.conn, "private") == [("many", "1"), ("child", None)]
+
+
 def test_a_handler_may_enqueue_for_other_tenants(stage):
     @handler("leaf")
     def leaf() -> None: ...

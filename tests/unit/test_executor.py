@@ -12,12 +12,13 @@ from typing import Any, cast
 
 import pytest
 
-from supervisor import Batch, Job, Snooze, handler
+from supervisor import Batch, Job, Snooze, handler, on_enqueue
 from supervisor.client.inheriting import with_inherited
 from supervisor.errors import InvalidHandler
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
+from supervisor.model.hooks import hooks
 from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard
@@ -533,7 +534,7 @@ def by_tenant(items: Batch[Item]) -> None:
         ),
         (
             [{"tenant": one, "supervisor-inherited": []} for one in "aba"],
-            [[None, None, "1", "3"], [None, None, "2"]],
+            [["a", None, "1", "3"], ["b", None, "2"]],
         ),
     ],
     ids=["requests differ", "header is missing", "header is not inherited"],
@@ -551,11 +552,32 @@ async def test_batch_by_names_the_headers_that_must_be_equal(
     assert calls == expected
 
 
+@pytest.mark.parametrize("listed", [{}, {"request": "r", "supervisor-inherited": ["request"]}], ids=["no", "other"])
+@pytest.mark.parametrize(("has_hook", "expected"), [(True, [["1", "3"], ["2"], ["4"]]), (False, [[*"1234"]])])
+async def test_with_an_enqueue_hook_also_headers_that_are_not_inherited_keep_jobs_apart(
+    board: Scoreboard, listed: dict[str, Any], has_hook: bool, expected: list[list[str]]
+) -> None:
+    """SQL, or a process whose hook did not name the tenant, has given the header."""
+    calls.clear()
+    sink, before = Returned(), list(hooks().enqueues)
+    given = [{"tenant": "a"}, {"tenant": "b"}, {"tenant": "a", "tracestate": "x", "supervisor-result-wanted": True}, {}]
+    try:
+        if has_hook:
+            on_enqueue(lambda: None)
+        executor(board, sink, slots=1).take(
+            [item(n, str(n), "x.of_tenant", headers=json.dumps(one | listed)) for n, one in enumerate(given, 1)]
+        )
+        await wait_until_async(lambda: len(sink.runs) == 4)
+    finally:
+        hooks().enqueues[:] = before
+    assert [call[1:] for call in calls] == expected
+
+
 @pytest.mark.parametrize(
     ("options", "why"),
     [
         ({"batch_by": "tenant"}, "needs batch"),
-        *(({"batch": 2, "batch_by": one}, "of a header") for one in ("", [1], 1)),
+        *(({"batch": 2, "batch_by": one}, "of a header") for one in ("", [1], 1, "tenant,request", ["a", "b, c"])),
     ],
 )
 def test_a_batch_by_that_cannot_work_is_refused(options: dict[str, Any], why: str) -> None:
