@@ -76,11 +76,13 @@ def may(conn: psycopg.Connection[Any], statement: str) -> bool:
 
 
 def acls(db: Database) -> list[tuple[Any, ...]]:
-    return db.rows(
+    """The rights on each object. Their order, which is that of the grants, means nothing."""
+    rows = db.rows(
         "select relname::text, relacl::text from pg_class where relnamespace = 'supervisor'::regnamespace union all"
         " select oid::regprocedure::text, proacl::text from pg_proc where pronamespace = 'supervisor'::regnamespace"
         " union all select nspname, nspacl::text from pg_namespace where nspname = 'supervisor' order by 1"
     )
+    return [(name, acl and sorted(acl.strip("{}").split(","))) for name, acl in rows]
 
 
 # -- the data is complete, and stated for everything there is ------------------------------------
@@ -254,7 +256,7 @@ def test_a_plain_migrate_grants_again_what_it_installs(db: Database, roles: Role
 
 @pytest.mark.pg("18")  # the version of pg_restore
 @pytest.mark.parametrize("public_by_default", [True, False])
-def test_a_plain_migrate_grants_again_after_a_restore_without_rights(
+def test_after_a_restore_without_rights_only_the_roles_flag_changes_them(
     db: Database, roles: Roles, tmp_path: Path, public_by_default: bool
 ) -> None:
     before, dump = acls(db), tmp_path / "dump"
@@ -264,9 +266,20 @@ def test_a_plain_migrate_grants_again_after_a_restore_without_rights(
     if not public_by_default:
         db.execute("alter default privileges revoke execute on functions from public")
     subprocess.run([programs / "pg_restore", "--no-acl", "-d", db.conninfo, dump], check=True)
-    assert migrate(db.conninfo).roles == tuple(names(roles.prefix).values())
-    assert acls(db) == before
+    restored = acls(db)
     assert migrate(db.conninfo).roles == ()
+    assert acls(db) == restored, "logins may be working by the rights of PUBLIC"
+    roles.make()
+    assert acls(db) == before
+
+
+def test_a_plain_migrate_takes_no_right_away(db: Database, roles: Roles) -> None:
+    db.execute("grant usage on schema supervisor to public; grant execute on function supervisor.enqueue to public")
+    db.execute(f"grant select on supervisor.job to public, {roles.prefix}_producer")
+    before = acls(db)
+    db.execute("update supervisor.migration set functions = 'of before'")
+    assert migrate(db.conninfo).functions_installed
+    assert acls(db) == before
 
 
 def test_a_role_that_was_dropped_does_not_come_back_by_itself(db: Database, roles: Roles) -> None:

@@ -107,6 +107,7 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
         made.execute(statements.render(late_indexes.in_transaction(text), "supervisor"))
         row = [version_of(name), name, roles.prefix]
         made.execute("insert into supervisor.migration (version, name, roles) values (%s, %s, %s)", row)
+    made.execute("revoke all on all functions in schema supervisor from public")  # as `migrate --roles` has done
 
     with pytest.raises(AssertionError, match=f"has version {since}, and this text upgrades version 0"):
         by_psql(made, script("supervisor"))

@@ -108,6 +108,12 @@ def test_the_owner_sees_a_right_that_workers_lack(patient: Patient, roles: Roles
         )
 
 
+def test_functions_that_are_open_to_all_beside_the_roles(patient: Patient, roles: Roles) -> None:
+    patient.db.execute("grant execute on all functions in schema supervisor to public")
+    with roles.creating():
+        patient.is_cured_of("rights", WARNING, "PUBLIC may call every function")
+
+
 def test_rights_where_no_roles_were_ever_made(patient: Patient) -> None:
     db = patient.db
     made = Roles(db)

@@ -16,6 +16,8 @@ from typing import NamedTuple
 import pytest
 
 from supervisor.db.schema.migrate import known_version, migrate
+from supervisor.db.schema.rights import SEQUENCES, TABLES
+from supervisor.db.schema.script import script
 from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
@@ -42,6 +44,16 @@ select c.oid::regclass::text, array_agg(quote_ident(a.attname))
  group by 1
 """
 FUNCTIONS = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"
+FORMS = "select oid::regprocedure::text from pg_proc where pronamespace = 'supervisor'::regnamespace"
+HELD = """
+select o.name, a.privilege_type, a.is_grantable
+  from (select relname::text, relacl from pg_class
+         where relnamespace = 'supervisor'::regnamespace and (not relispartition or relname ~ '_default$')
+         union all
+        select oid::regprocedure::text, coalesce(proacl, acldefault('f', proowner)) from pg_proc
+         where pronamespace = 'supervisor'::regnamespace) as o (name, acl), aclexplode(o.acl) a
+ where a.grantee::regrole::text = %s
+"""
 RIGHTS = """
 select a.grantee::regrole::text, a.is_grantable from pg_proc p, aclexplode(p.proacl) a
  where p.pronamespace = 'supervisor'::regnamespace and p.proname = %s
@@ -64,6 +76,11 @@ def stored(blank_db, release):
 
 def content(db, columns):
     return {table: db.rows(f"select row({', '.join(names)})::text from {table} order by 1") for table, names in columns}
+
+
+def held_by(db, role):
+    """The rights of *role* in the schema, without those on the partitions of days. "-" is PUBLIC."""
+    return set(db.rows(HELD, [role]))
 
 
 def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
@@ -92,6 +109,44 @@ def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand
     migrate(stored.conninfo)
 
     assert set(stored.rows(RIGHTS, [function])) == {(ROLE, False), ("pg_monitor", True)}
+
+
+def upgrade(db, release, as_script):
+    if as_script:
+        db.execute(script("supervisor", DUMPS[release].schema_version))
+    migrate(db.conninfo)
+
+
+@pytest.mark.parametrize("as_script", [False, True])
+def test_a_right_on_everything_of_a_kind_covers_what_is_new(stored, release, as_script):
+    stored.execute("grant select on all tables in schema supervisor to pg_monitor with grant option")
+    stored.execute("grant usage on all sequences in schema supervisor to pg_monitor")
+    stored.execute("grant execute on all functions in schema supervisor to pg_monitor")
+    stored.execute("grant update on supervisor.job to pg_monitor")
+    stored.execute("create table supervisor.own_notes (id serial)")
+
+    upgrade(stored, release, as_script)
+
+    assert held_by(stored, "pg_monitor") == {
+        *((name, "SELECT", True) for name in TABLES),
+        *((name, "USAGE", False) for name in SEQUENCES),
+        *((form, "EXECUTE", False) for (form,) in stored.rows(FORMS)),
+        ("job", "UPDATE", False),
+    }
+
+
+@pytest.mark.parametrize("as_script", [False, True])
+def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stored, release, as_script):
+    stored.execute("update supervisor.migration set roles = 'never_made'")
+    stored.execute("revoke all on all functions in schema supervisor from public")
+    stored.execute("grant execute on function supervisor.enqueue to public; grant select on supervisor.job to public")
+
+    upgrade(stored, release, as_script)
+
+    assert {(name.split("(")[0], right) for name, right, _ in held_by(stored, "-")} == {
+        ("supervisor.enqueue", "EXECUTE"),
+        ("job", "SELECT"),
+    }
 
 
 def test_the_functions_of_a_release_keep_their_results(stored):

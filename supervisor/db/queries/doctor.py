@@ -249,6 +249,11 @@ class Asker:
         [[prefix]] = await self._rows("doctor_prefix")
         return None if prefix is None else str(prefix)
 
+    async def functions_are_open(self) -> bool:
+        """Whether PUBLIC may call every function of the schema."""
+        [[is_open]] = await self._rows("doctor_open")
+        return bool(is_open)
+
     async def options(self) -> dict[str, dict[str, str]]:
         """The storage parameters of each table."""
         return {

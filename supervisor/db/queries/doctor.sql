@@ -188,6 +188,14 @@ select l.parent, d.status, l.child
 select pg_catalog.pg_backend_pid()
 
 
+-- doctor_open: find out whether PUBLIC may call every function of the schema.
+--
+-- Returns  one row.
+select coalesce(bool_and(pg_catalog.has_function_privilege('public', p.oid, 'execute')), false)
+  from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid = p.pronamespace
+ where n.nspname = {schema_literal}
+
+
 -- doctor_prefix: find the prefix of the roles that have rights to the schema.
 --
 -- Returns  one row; null if no such roles have rights. The table `migration` has the prefix too, but the role that asks

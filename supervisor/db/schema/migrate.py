@@ -19,7 +19,7 @@ import hashlib
 import random
 import time
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import sql
@@ -27,7 +27,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import citus, installing, late_indexes, naming, own_tables, roles
+from supervisor.db.schema import carried_rights, citus, installing, late_indexes, naming, own_tables, roles
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older
@@ -226,6 +226,14 @@ def _migrate(
     known = known_version()
     if before > known:
         raise SchemaTooNew(schema, before, known)
+    digest = functions_digest(schema)
+    cur.execute(sql.SQL("select functions, functions_by from {}.migration where version = %s").format(name), (known,))
+    row = cur.fetchone()
+    functions, by = row or (None, None)
+    kept = by if functions not in (None, digest) and older(VERSION, by) else None
+    install = functions != digest and kept is None  # so it is after any migration
+    if install:
+        _run_block(cur, schema, carried_rights.note())
     applied = []
     for script, text in statements.scripts("schema/migrations"):
         version = version_of(script)
@@ -234,21 +242,15 @@ def _migrate(
         cur.execute(statements.render(late_indexes.in_transaction(text), schema).encode())
         cur.execute(sql.SQL("insert into {}.migration (version, name) values (%s, %s)").format(name), (version, script))
         applied.append(script)
-    digest = functions_digest(schema)
-    cur.execute(sql.SQL("select functions, functions_by from {}.migration where version = %s").format(name), (known,))
-    row = cur.fetchone()
-    functions, by = row or (None, None)
-    kept = by if functions not in (None, digest) and older(VERSION, by) else None
-    install = functions != digest and kept is None
     if install:
-        for text in installing.files():
-            cur.execute(statements.render(f"do $install$ begin {text} end $install$", schema).encode())
+        for text in (*installing.files(), carried_rights.carry()):
+            _run_block(cur, schema, text)
         cur.execute(
             sql.SQL("update {}.migration set functions = %s, functions_by = %s where version = %s").format(name),
             (digest, VERSION, known),
         )
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
-    granted = roles.apply(cur, schema, role_prefix, renewed=bool(applied) or install, functions_of=kept)
+    granted = roles.apply(cur, schema, role_prefix, renewed=install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
     cur.execute(citus.two_phase(schema, TABLES).encode())
     named, earlier_ids = None, 0
@@ -256,6 +258,10 @@ def _migrate(
         cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())
         named, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
     return MigrationReport(schema, before, known, tuple(applied), install, kept, granted, named, earlier_ids)
+
+
+def _run_block(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, text: str) -> None:
+    cur.execute(statements.render(f"do $block$ begin {text} end $block$", schema).encode())
 
 
 def functions_match(found: Installed, schema: str) -> bool:

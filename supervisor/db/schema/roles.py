@@ -5,12 +5,13 @@ that can. Their names consist of a prefix and the purpose, as in supervisor_prod
 the schema.
 
     migrate --roles --> create missing roles, revoke everything, grant the listed rights   (one transaction)
-    migrate         --> grant the same rights again if it installed something, or a restore has lost them; the table
-                        `migration` has the prefix
+    migrate         --> grant the listed rights again if it installed something; the table `migration` has the prefix
 
-Always true: after a grant the four roles have exactly the rights that rights.py lists, and PUBLIC has none.
+Always true: after `migrate --roles` the four roles have exactly the rights that rights.py lists, and PUBLIC has none. A
+plain `migrate` takes no right away.
 
-Elsewhere: the rest of a migration (migrate.py); the page for DBAs (docs/roles.md).
+Elsewhere: the rest of a migration (migrate.py); the rights of other roles (carried_rights.py); the page
+for DBAs (docs/roles.md).
 """
 
 import re
@@ -33,6 +34,7 @@ __all__ = [
     "TABLES",
     "Access",
     "RolesRefused",
+    "additions",
     "apply",
     "check_prefix",
     "creations",
@@ -87,13 +89,6 @@ begin
 end $$;"""
 
 
-_LOST: Final = """
-select not exists (select from unnest(%(roles)s::text[]) r where pg_catalog.has_schema_privilege(r, n.oid, 'usage'))
-       or exists (select from pg_catalog.pg_proc p where p.pronamespace = n.oid and p.proacl is null)
-  from pg_catalog.pg_namespace n where n.nspname = %(schema)s
-"""
-
-
 def check_prefix(prefix: str) -> str:
     """Return *prefix*, or raise InvalidJob if the names of roles cannot begin with it."""
     if not _PREFIX.fullmatch(prefix):
@@ -117,10 +112,13 @@ def grants(schema: str, roles: dict[str, str]) -> list[str]:
     """The statements that give *roles* (name by purpose) exactly the listed rights, and take all rights from PUBLIC."""
     where = _quoted(check_schema(schema))
     everyone = ", ".join(["public", *map(_quoted, roles.values())])
-    made = [
-        f"revoke all on {kind} {where} from {everyone};"
-        for kind in ("schema", "all tables in schema", "all sequences in schema", "all functions in schema")
-    ]
+    kinds = ("schema", "all tables in schema", "all sequences in schema", "all functions in schema")
+    return [*(f"revoke all on {kind} {where} from {everyone};" for kind in kinds), *additions(schema, roles)]
+
+
+def additions(schema: str, roles: dict[str, str]) -> list[str]:
+    """The statements that give *roles* (name by purpose) the listed rights, beside those that they have."""
+    where, made = _quoted(check_schema(schema)), []
     if roles:
         made.append(f"grant usage on schema {where} to {', '.join(map(_quoted, roles.values()))};")
     for table, access in TABLES.items():
@@ -168,8 +166,7 @@ def apply(
     """Create the roles of *prefix* and grant their rights, in the caller's transaction. Return the names of the roles.
 
     Args:
-        prefix: None: use the roles that were created earlier, if there are any, and if *renewed* is true or their
-            rights are lost.
+        prefix: None: use the roles that were created earlier, if there are any and if *renewed* is true.
         renewed: Whether something was installed, so that the rights must be granted again.
         functions_of: The newer release that installed the functions, if there is one. Only that release knows the
             rights to them.
@@ -192,26 +189,19 @@ def apply(
             )
         )
         recorded = cur.fetchone()
-        if recorded is None:
+        if recorded is None or not renewed:
             return ()
         roles = names(recorded[0])
         present = _present(cur, roles.values())
         roles = {purpose: name for purpose, name in roles.items() if name in present}
-        if not renewed and not (present and _are_lost(cur, schema, present)):
-            return ()
     else:
         roles = names(prefix)
         present = _present(cur, roles.values())
         _create(cur, [name for name in roles.values() if name not in present])
         cur.execute(sql.SQL("update {}.migration set roles = %s").format(where), (prefix,))
-    for statement in grants(schema, roles):
+    for statement in (additions if prefix is None else grants)(schema, roles):
         cur.execute(statement.encode())
     return tuple(roles.values())
-
-
-def _are_lost(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, present: Iterable[str]) -> bool:
-    """Whether the schema looks as after `pg_restore --no-acl`: closed to the roles, or its functions open to all."""
-    return cur.execute(_LOST, {"schema": schema, "roles": list(present)}).fetchone() == (True,)
 
 
 def _present(cur: psycopg.Cursor[tuple[Any, ...]], wanted: Iterable[str]) -> set[str]:

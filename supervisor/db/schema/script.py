@@ -14,10 +14,11 @@ Elsewhere: migrating directly (migrate.py); rights (roles.py).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import citus, installing, late_indexes, migrate, naming, roles
+from supervisor.db.schema import carried_rights, citus, installing, late_indexes, migrate, naming, roles
 from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
@@ -111,6 +112,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     local = {"citus_settings": citus.SETTINGS, "stay_local": citus.STAY_LOCAL}
     refusals = citus.refusals(schema, TABLES)
     parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named)]
+    parts.append(carried_rights.note())
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
@@ -121,7 +123,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     parts.append(
         _UNLESS_NEWER.format(known=known, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), then=then)
     )
-    parts.extend(installing.files())
+    parts.extend([*installing.files(), carried_rights.carry()])
     parts.append(_END.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **named))
     made = statements.render("".join(parts), schema)
     if role_prefix is not None:
@@ -129,11 +131,12 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
             made += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
         made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
     name = "" if database_name is None else naming.naming(schema, database_name)
-    return made + _rights(schema) + _LAST.format(naming=name, two_phase=citus.two_phase(schema, TABLES))
+    made += _rights(schema, roles.additions if role_prefix is None else roles.grants)
+    return made + _LAST.format(naming=name, two_phase=citus.two_phase(schema, TABLES))
 
 
-def _rights(schema: str) -> str:
-    made = statements.render(_RIGHTS, schema) + "\n".join(roles.grants(schema, {})) + "\n$sql$;"
+def _rights(schema: str, grants: Callable[[str, dict[str, str]], list[str]]) -> str:
+    made = statements.render(_RIGHTS, schema) + "\n".join(grants(schema, {})) + "\n$sql$;"
     for purpose in PURPOSES:
-        made += _RIGHTS_OF.format(purpose=purpose, text="\n".join(roles.grants(schema, {purpose: "{role}"})))
+        made += _RIGHTS_OF.format(purpose=purpose, text="\n".join(grants(schema, {purpose: "{role}"})))
     return made + "    end if;\n"

@@ -63,6 +63,9 @@ async def rights(context: Context) -> Iterable[Verdict]:
         if group and (missing := await _missing(context, group)):
             what = f"role {server.role} has its rights, but logins with the role {group} lack {missing}"
             return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` grants them again")]
+        if prefix and await context.db.functions_are_open():
+            what = "PUBLIC may call every function, as after `pg_restore --no-acl`: so a reader can add and cancel jobs"
+            return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` takes that right away")]
         return [ok(f"role {server.role} has the rights of the {context.purpose} role")]
     if prefix is None:
         granted = identifier(names(context.schema)[context.purpose])

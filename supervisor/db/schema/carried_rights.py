@@ -1,0 +1,93 @@
+"""Passes rights on to the tables, sequences and functions that a migration creates, so that no login stops working.
+
+    note() --> the migrations and the functions --> carry()      (PL/pgSQL, in one transaction)
+
+A new object gets
+* the rights of what had its name, such as the form of `enqueue` with fewer parameters;
+* each right that someone had on all of the queue's objects of its kind, as after `grant ... on all tables in schema`.
+  The four group roles are left out here, because rights.py states their rights.
+
+PostgreSQL opens a new function to PUBLIC. It is closed again if it has had a namesake or if the schema has the group
+roles, unless one of the two rules opens it.
+
+Always true: the rights on an object that existed before are not changed.
+
+Elsewhere: the rights of the group roles (roles.py).
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from supervisor.db.schema.rights import FUNCTIONS, PURPOSES, SEQUENCES, TABLES
+
+# One row for each right; an object without any has a row of nulls.
+_RIGHTS: Final = """
+        select o.kind, o.id, o.name, o.identity, a.grantee, a.privilege_type as privilege, a.is_grantable as grantable
+          from (select 'function', oid, proname, oid::regprocedure::text, coalesce(proacl, acldefault('f', proowner))
+                  from pg_catalog.pg_proc where pronamespace = {schema_literal}::regnamespace
+                 union all
+                select 'table', oid, relname, oid::regclass::text, coalesce(relacl, acldefault('r', relowner))
+                  from pg_catalog.pg_class
+                 where relnamespace = {schema_literal}::regnamespace and relkind in ('r', 'p', 'v')
+                 union all
+                select 'sequence', oid, relname, oid::regclass::text, coalesce(relacl, acldefault('s', relowner))
+                  from pg_catalog.pg_class where relnamespace = {schema_literal}::regnamespace and relkind = 'S'
+               ) as o (kind, id, name, identity, acl)
+          left join lateral aclexplode(nullif(o.acl, '{}')) a on true"""
+
+_NOTE: Final = """
+    perform set_config('pg_supervisor.rights', (select coalesce(json_agg(r)::text, '[]') from ({rights}) r), true);
+"""
+
+_CARRY: Final = """
+    declare
+        statement text;
+        prefix constant text := (select to_jsonb(m) ->> 'roles' from {{schema}}.migration m
+                                  where to_jsonb(m) ->> 'roles' is not null order by m.version desc limit 1);
+    begin
+        for statement in
+            with earlier as (
+                select * from json_to_recordset(current_setting('pg_supervisor.rights')::json)
+                    as e (kind text, id oid, name name, grantee oid, privilege text, grantable boolean)),
+            ours as (select * from earlier e where e.name = any ({ours})),
+            on_all as (
+                select o.kind, o.grantee, o.privilege, bool_and(o.grantable) as grantable from ours o
+                 where o.grantee not in (select r.oid from pg_catalog.pg_roles r, unnest({purposes}) as purpose
+                                          where r.rolname = prefix || '_' || purpose)
+                 group by 1, 2, 3
+                having count(distinct o.id) = (select count(distinct x.id) from ours x where x.kind = o.kind)),
+            made as (select * from ({rights}) r where (r.kind, r.id) not in (select e.kind, e.id from earlier e)),
+            carried as (
+                select m.kind, m.identity, e.grantee, e.privilege, e.grantable
+                  from made m join earlier e using (kind, name) where e.grantee is not null
+                 union
+                select m.kind, m.identity, a.grantee, a.privilege, a.grantable from made m join on_all a using (kind))
+            select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from made m
+             where m.grantee = 0
+               and (prefix is not null or (m.kind, m.name) in (select e.kind, e.name from earlier e))
+               and (m.kind, m.identity, m.privilege) not in (
+                       select c.kind, c.identity, c.privilege from carried c where c.grantee = 0)
+             union all
+            select concat('grant ', c.privilege, ' on ', c.kind, ' ', c.identity, ' to ',
+                          case when c.grantee = 0 then 'public' else c.grantee::regrole::text end,
+                          case when c.grantable then ' with grant option' end)
+              from (select * from carried except select kind, identity, grantee, privilege, grantable from made) c
+        loop
+            execute statement;
+        end loop;
+    end;
+"""
+
+
+def note() -> str:
+    """PL/pgSQL that notes the rights until the end of the transaction. It still has its placeholders."""
+    return _NOTE.format(rights=_RIGHTS)
+
+
+def carry() -> str:
+    """PL/pgSQL that gives the objects made since `note` their rights. It still has its placeholders."""
+    return _CARRY.format(rights=_RIGHTS, ours=_array([*TABLES, *SEQUENCES, *FUNCTIONS]), purposes=_array(PURPOSES))
+
+
+def _array(names: Iterable[str]) -> str:
+    return "array['" + "', '".join(names) + "']"
