@@ -73,7 +73,8 @@ def exit_code(error: SupervisorError) -> int:
 def one_line(error: SupervisorError) -> str:
     """*error* as one line for the user, without passwords."""
     text = str(error)
-    if isinstance(error, DatabaseUnavailable):
+    no_lock = getattr(error.__cause__, "sqlstate", None) in ("55P03", "40P01")  # then the server has answered
+    if isinstance(error, DatabaseUnavailable) and not no_lock:
         done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
         text = f"{text}{done}: is the server up, and is {address_setting()} right?"
     return mask(" ".join(line.strip() for line in text.splitlines() if line.strip()))

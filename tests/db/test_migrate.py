@@ -10,6 +10,7 @@ import pytest
 from psycopg import sql
 
 from supervisor import enqueue
+from supervisor.cli.error_report import one_line
 from supervisor.db import statements
 from supervisor.db.schema import migrate as migrate_module
 from supervisor.db.schema.migrate import Installed, MigrationReport, check_version, known_version, migrate
@@ -276,8 +277,9 @@ def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
     _scripts(monkeypatch, "schema/migrations", [("9998_more", "alter table {schema}.job add column more int")])
     dump = db.connect(autocommit=False)
     dump.execute("lock table supervisor.job in access share mode")
-    with pytest.raises(DatabaseUnavailable, match=f"pid {dump.info.backend_pid} .*Nothing was changed"):
+    with pytest.raises(DatabaseUnavailable, match=f"pid {dump.info.backend_pid} .*Nothing was changed") as error:
         migrate(db.conninfo, lock_timeout_s=0.3)
+    assert one_line(error.value).endswith("and migrate again"), "the server is up, and its address is right"
     assert objects(db) == before
     dump.rollback()
     assert migrate(db.conninfo, lock_timeout_s=10).applied == ("9998_more",)
