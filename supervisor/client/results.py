@@ -23,7 +23,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
@@ -48,6 +50,8 @@ if TYPE_CHECKING:
 __all__ = ["Results", "result_of"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
+_LEAST_POOL_S: Final = 0.25
+"""With no time at all, a pool would refuse even a connection that is free."""
 
 
 @overload
@@ -87,7 +91,7 @@ def result_of(
         JobCancelled: The job was cancelled.
         JobUnknown: There is no such job. Its transaction has not committed, or its record was deleted.
         ResultGone: A JobUnknown: the job is done, but its result was kept only for `result_for` and is deleted.
-        TimeoutError: The job did not end in time. It goes on.
+        TimeoutError: The job did not end in time, or a pool had no free connection. The job goes on.
         CannotWait: *source* cannot be used to wait, for instance because it is in a transaction: the job may have been
             enqueued in that transaction, and then it cannot run before the commit.
         CannotDecrypt: The result is encrypted, and this program lacks its key.
@@ -122,13 +126,44 @@ def _over_connection(conn: object, schema: str, job_id: int, timeout: float | No
 
 
 def _over_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
-    with pool.connection() as conn:
-        return _over_connection(conn, schema, job_id, timeout)
+    with ExitStack() as stack:
+        with PoolWait(timeout) as wait:
+            conn = stack.enter_context(pool.connection(wait.seconds))
+        wait.check(job_id)
+        return _over_connection(conn, schema, job_id, wait.left_s)
 
 
 async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
-    async with pool.connection() as conn:
-        return await _over_connection(conn, schema, job_id, timeout)
+    async with AsyncExitStack() as stack:
+        with PoolWait(timeout) as wait:
+            conn = await stack.enter_async_context(pool.connection(wait.seconds))
+        wait.check(job_id)
+        return await _over_connection(conn, schema, job_id, wait.left_s)
+
+
+class PoolWait:
+    """The block in which a caller with a *timeout* waits for a connection. Without one, the pool's own applies."""
+
+    def __init__(self, timeout: float | None) -> None:
+        self.seconds = None if timeout is None else min(max(timeout, _LEAST_POOL_S), threading.TIMEOUT_MAX)
+        self.left_s = self._timeout = timeout
+        self.in_vain = False
+        self._began = time.monotonic()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if self._timeout is not None:
+            waited_s = round(time.monotonic() - self._began, 1)
+            self.left_s = max(self._timeout - waited_s, min(self._timeout, _LEAST_POOL_S))
+            self.in_vain = results_sql.is_pool_timeout(error)
+        return self.in_vain
+
+    def check(self, job_id: int) -> None:
+        """Raise TimeoutError if no connection came."""
+        if self.in_vain:
+            raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
 
 async def _over_address(address: str, schema: str, job_id: int, timeout: float | None) -> Any:

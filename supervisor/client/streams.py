@@ -15,13 +15,13 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
 
 from supervisor import adapters
-from supervisor.client.results import Results, id_of, seconds_of
+from supervisor.client.results import PoolWait, Results, id_of, seconds_of
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.results import is_pool
 from supervisor.db.queries.streams import StreamReader
@@ -98,7 +98,7 @@ def stream_of(
     Raises:
         JobUnknown: There is no such job.
         StreamGone: The job was deleted, or has been done for more than 24 hours.
-        TimeoutError: No event came in time.
+        TimeoutError: No event came in time, or a pool had no free connection.
         CannotWait: The next event is not there yet, and *source* cannot be used to wait.
         InvalidJob: A value is bad; the error names the field.
     """
@@ -209,10 +209,16 @@ def _fill(conn: object, reader: StreamReader, seconds: float) -> Any:
 
 
 def _fill_over_pool(pool: Any, reader: StreamReader, seconds: float) -> None:
-    with pool.connection() as conn:
-        _fill(conn, reader, seconds)
+    with ExitStack() as stack:
+        with PoolWait(None if seconds == math.inf else seconds) as wait:
+            conn = stack.enter_context(pool.connection(wait.seconds))
+        if not wait.in_vain:
+            _fill(conn, reader, wait.left_s or seconds)
 
 
 async def _fill_over_pool_async(pool: Any, reader: StreamReader, seconds: float) -> None:
-    async with pool.connection() as conn:
-        await _fill(conn, reader, seconds)
+    async with AsyncExitStack() as stack:
+        with PoolWait(None if seconds == math.inf else seconds) as wait:
+            conn = await stack.enter_async_context(pool.connection(wait.seconds))
+        if not wait.in_vain:
+            await _fill(conn, reader, wait.left_s or seconds)

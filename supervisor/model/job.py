@@ -398,7 +398,7 @@ class Job:
 
         Args:
             timeout: How long the block may take, without the wait for a connection and the commit. Then an async block
-                is cancelled. In a plain one, statements are cancelled, and it sees `job.cancelled`. If it still runs
+                is cancelled. In a plain one, all statements fail, and it sees `job.cancelled`. If it still runs
                 after the handler's `kill_after`, its worker is killed.
 
         Raises:
@@ -493,6 +493,15 @@ class Job:
 
         Give it to a provider as its idempotency key. In the function of a step it is the key of that step, and *name*
         may be left out. Elsewhere it is for the next use of *name* in this branch.
+
+        After `jobs retry --from`, `--from-start` or an undo, a call with the name and arguments of a forgotten step
+        gets its key, unless it was undone. A call for another item gets a new key: pass each step the id of its item.
+        A step keeps its key with other arguments if it is the only use of its name and in no loop, or if all repeated
+        steps of other names have returned the same as before (which is unknown for encrypted values).
+
+        Raises:
+            InvalidStep: It is unknown whether the call repeats a forgotten step, or the job has forgotten more than
+                10,000. The job is dead, and its error says how to answer.
         """
         return self._steps().key(name)
 

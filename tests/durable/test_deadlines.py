@@ -3,9 +3,11 @@
 import asyncio
 import json
 import time
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
+from psycopg.errors import QueryCanceled
 
 from supervisor import Backoff, Job, NewJob, enqueue, enqueue_batch, enqueue_many, handler, reschedule_jobs
 from supervisor.errors import InvalidJob, StepTimeout
@@ -165,6 +167,22 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
     stage.play(order if in_handler == "async" else plainly)
     assert stage.result == ["step 'book' took longer than its timeout of 0.1 s", False]
     assert (stage.effects, stage.conn.execute("select n from booked").fetchall()) == (["began"], [(2,)])
+
+
+def test_no_statement_of_a_plain_transaction_succeeds_after_its_limit(stage):
+    def load(job: Job):
+        with pytest.raises(StepTimeout), job.step_transaction("load", timeout=0.05) as conn:
+            cursor = conn.cursor()
+            while not job.cancelled:
+                time.sleep(0.002)
+            for send in (conn.execute, cursor.execute, lambda text: cursor.executemany(text, [()])):
+                with suppress(QueryCanceled), conn.transaction():
+                    stage.do(send("select 1"))
+            stage.do(conn.execute("select 1"))
+        with job.step_transaction("next") as conn:
+            conn.execute("select 1")
+
+    assert stage.play(load).done() == []
 
 
 def test_a_transaction_that_has_timed_out_runs_again_in_the_next_attempt(stage):

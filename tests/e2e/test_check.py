@@ -253,6 +253,30 @@ def test_a_name_that_an_unrelated_step_has_had_is_warned_of(db, shop):
     ]
 
 
+FLAGGED = """
+import asyncio
+from supervisor import Job, handler
+REVIEW = True
+
+@handler("flagged")
+async def flagged(job: Job):
+    if REVIEW:
+        await asyncio.gather(job.step("read", int), job.step("review", int))
+    await job.wait_for("go")
+"""
+
+
+def test_a_constant_of_the_module_is_code_for_the_check_and_for_the_deploy(db, shop):
+    job_id = enqueue(db.connect(), "flagged").id
+    shop.write(FLAGGED)
+    shop.until_all_wait(1)
+    shop.write(FLAGGED.replace("True", "False"))
+    assert [one["detail"] for one in shop.found(code=0)["findings"]] == ["'read'"]
+    shop.deploy()
+    signal(db.connect(), "go")
+    db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
+
+
 def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, shop):
     twice = WAITS.replace('"first"', '"mail".upper()').replace("BETWEEN", "pass") + '    job.step("MAIL", int)'
     job_id = enqueue(db.connect(), "waits").id

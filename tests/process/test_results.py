@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from supervisor import Results, enqueue, result_of
+from supervisor import Results, enqueue, result_of, stream_of
 from supervisor.errors import CannotWait, JobCancelled, JobFailed, JobUnknown, ResultGone
 from tests.process.shared import shares_service
 from tests.support import proc
@@ -88,6 +88,29 @@ async def test_every_end_has_its_answer(db: Database, service: Start) -> None:
         with pytest.raises(ResultGone, match="has expired"):
             await brief.result(conn, timeout=10)
     assert db.rows("select * from supervisor.awaited") == [], "nobody waits any more"
+
+
+@pytest.mark.parametrize("timeout", [0, 0.3])
+def test_the_timeout_of_the_caller_holds_on_a_pool_without_a_free_connection(db: Database, timeout: float) -> None:
+    added = enqueue(db.connect(), "nobody.runs", {}, queue="unserved")
+    options: dict[str, Any] = {"min_size": 1, "max_size": 1, "timeout": 3600}
+    with ConnectionPool(db.conninfo, open=True, **options) as pool:
+        with pool.connection():
+            with pytest.raises(TimeoutError, match=f"no free connection for {timeout} s"):
+                result_of(pool, added, timeout=timeout)
+            with pytest.raises(TimeoutError, match=f"no event for {timeout} s"):
+                next(stream_of(pool, added, timeout=timeout))
+        with pytest.raises(TimeoutError, match="is still queued"):
+            result_of(pool, added, timeout=timeout)
+
+    async def awaited() -> None:
+        async with AsyncConnectionPool(db.conninfo, open=False, **options) as pool, pool.connection():
+            with pytest.raises(TimeoutError, match="no free connection"):
+                await result_of(pool, added, timeout=timeout)
+            with pytest.raises(TimeoutError, match="no event"):
+                await anext(stream_of(pool, added, timeout=timeout))
+
+    asyncio.run(awaited())
 
 
 def test_each_kind_of_connection_does(db: Database, service: Start) -> None:

@@ -1,6 +1,8 @@
 """Cancels the statements of a sync connection from another thread, where no setting of the session can limit them.
 
-Always true: no request to cancel is under way when the block has ended.
+A request to cancel does nothing between two statements, so the connection also refuses to begin one.
+
+Always true: no request to cancel is under way when the block has ended, and the connection is as it was before.
 """
 
 import threading
@@ -10,14 +12,23 @@ from typing import Any, Final
 
 import psycopg
 
+from supervisor.adapters.watching import watched
+
 _EVERY_S: Final = 0.1
 _PATIENCE_S: Final = 5.0
 
 
 @contextmanager
 def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *, after_s: float) -> Iterator[None]:
-    """From *after_s* seconds on, ask *is_due* ten times a second, and cancel what *conn* runs whenever it says so."""
+    """From *after_s* seconds on, ask *is_due* ten times a second, and cancel what *conn* runs whenever it says so.
+
+    A statement that is to begin while *is_due* raises QueryCanceled, and is not sent.
+    """
     over = threading.Event()
+
+    def refuse_if_due(*_: object) -> None:
+        if is_due():
+            raise psycopg.errors.QueryCanceled("the statement was not sent, because the time of its step is used up")
 
     def watch() -> None:
         pause = after_s
@@ -30,7 +41,8 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
     watcher = threading.Thread(target=watch, name="supervisor-cancel", daemon=True)
     watcher.start()
     try:
-        yield
+        with watched(conn, refuse_if_due):
+            yield
     finally:
         over.set()
         watcher.join()

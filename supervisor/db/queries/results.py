@@ -191,6 +191,13 @@ def is_pool(source: object) -> bool | None:
     return False if isinstance(source, psycopg_pool.ConnectionPool) else None
 
 
+def is_pool_timeout(error: BaseException | None) -> bool:
+    """Whether *error* says that a pool of psycopg had no free connection in time."""
+    import psycopg_pool
+
+    return isinstance(error, psycopg_pool.PoolTimeout)
+
+
 # ---- on one connection for many
 
 

@@ -1,6 +1,6 @@
 """The `timeout` of a `step_transaction`.
 
-    the limit passes --> an async block is cancelled; a plain one has its statements cancelled, and sees `job.cancelled`
+    the limit passes --> an async block is cancelled; in a plain one all statements fail, and it sees `job.cancelled`
     the block ends   --> it is rolled back, and the handler gets StepTimeout
 
 Always true: a block that ends after its limit is not committed. The limit has ended before a commit or a rollback is

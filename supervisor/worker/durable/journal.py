@@ -24,6 +24,7 @@ from itertools import pairwise
 from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.worker.durable.branches import Tree, lineages_of, upwards
 from supervisor.worker.durable.call import CANCELLED, TIMER, Call, Unsure, label_of
+from supervisor.worker.durable.code_digest import SKIPPING, is_same_code
 from supervisor.worker.durable.numbered import NumberedSteps
 from supervisor.worker.durable.origin import (
     FORGOTTEN,
@@ -31,7 +32,6 @@ from supervisor.worker.durable.origin import (
     are_other_places,
     is_blank,
     is_partial,
-    item_of,
     likeness,
     tell_apart,
 )
@@ -71,6 +71,8 @@ class Journal:
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
         self._tree = tree
         self._code = code
+        self.skips = False
+        """Whether this run goes on without a stored step."""
         self.read_at = time.monotonic()
         self.size = len(steps)
         self.count = max((max(step.place, step.seen or 0) for step in steps), default=0)
@@ -123,7 +125,7 @@ class Journal:
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
-        for cached in ("_by_arguments", "_first_places", "_users"):
+        for cached in ("_by_arguments", "_users"):
             vars(self).pop(cached, None)
         if self._numbered is not None:
             self._numbered.rename(renames)
@@ -135,7 +137,7 @@ class Journal:
             dropped: The calls that the handler has cancelled in earlier runs, and waits for now.
         """
         origin = Origin.read(timer.stored.origin or FORGOTTEN)
-        if origin.code == self._code or any(timer.branch in upwards(call.receiver) for call in dropped):
+        if is_same_code(origin.code, self._code) or any(timer.branch in upwards(call.receiver) for call in dropped):
             return
         if origin.digest != timer.digest or timer.branch.call is not None:
             raise Unsure(
@@ -246,14 +248,6 @@ class Journal:
             found.setdefault(_arguments(one.name, one.origin.digest), []).append(one)
         return found
 
-    def is_first_for_item(self, call: Call, item: str) -> bool:
-        """Whether no other step of the family of *call* was for *item* before it."""
-        return self._first_places.setdefault((call.family, item), call.stored.place) == call.stored.place
-
-    @cached_property
-    def _first_places(self) -> dict[tuple[str, str], int]:
-        return {(one.name, item_of(one.origin.digest)): one.step.place for one in reversed(self._entries)}
-
     @cached_property
     def _users(self) -> Counter[str]:
         """How many branches have used each name."""
@@ -333,7 +327,7 @@ class Journal:
         self.next_count()
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
-        origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
+        origin = f"{call.turn} {call.digest} {self._code}{SKIPPING if self.skips else ''} {lineage.name}"
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin)
 
     # ---- whose turn it is
@@ -431,9 +425,11 @@ class Journal:
         """Whether this run has to come to each stored step.
 
         It need not if the code has changed. Nor if all steps came one after the other and returned values: then the
-        journal has given the handler just what it had before, and only its own code can have chosen another way.
+        journal has given the handler just what it had before, and only its own code can have chosen another way. Nor
+        if an earlier run has gone on without a step, whatever has come of that since.
         """
-        if any(one.origin.code != self._code for one in self._entries):
+        codes = {one.origin.code for one in self._entries}
+        if any(code.endswith(SKIPPING) or not is_same_code(code, self._code) for code in codes):
             return False
         steps = [one.step for one in self._entries]
         if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):

@@ -10,23 +10,21 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache, partial
+from functools import partial
 from hashlib import blake2b
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from pydantic import BaseModel
 
 from supervisor.model.job import Job
-from supervisor.worker.durable.branches import is_library
 
 NO_DIGEST: Final = "-"
 FORGOTTEN: Final = "0 - - "
@@ -51,23 +49,26 @@ class Origin(NamedTuple):
             bound, such as the variables of a lambda; of the other ones. The later a part, the sooner it may differ.
             A call that cannot have arguments has NO_DIGEST as the first part, its item (items.py) as the second, and
             the block of a transaction as the third.
-        code: A digest of the handler's code at that time.
+        code: A digest of the handler's code at that time (code_digest.py).
         branch: The name of the branch. That of the handler itself is empty.
+        key: Which key it has got, if the job had forgotten steps before (forgotten.py).
     """
 
     turn: int
     digest: str
     code: str
     branch: str
+    key: str = ""
 
     def __str__(self) -> str:
-        return f"{self.turn} {self.digest} {self.code} {self.branch}"
+        return f"{self.turn} {self.digest} {self.code}{self.key and '='}{self.key} {self.branch}"
 
     @classmethod
     def read(cls, text: str) -> Origin:
         """Read what `str` has written."""
         turn, digest, code, branch = text.split(" ", 3)
-        return cls(int(turn), digest, code, branch)
+        code, _, key = code.partition("=")
+        return cls(int(turn), digest, code, branch, key)
 
 
 def digest_of(
@@ -85,7 +86,7 @@ def digest_of(
         first = _part(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
     if function is None or (type(function) is FunctionType and not (function.__closure__ or function.__defaults__)):
         return f"{first}.."
-    bound = _bound(function)
+    bound = bound_by(function)
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
     return ".".join([first, *(_part(salt, _Writer().write(each) if each else "", key) for each in both)])
 
@@ -102,7 +103,7 @@ def are_other_places(one: str, other: str) -> bool:
 
 
 def _part(salt: int, text: str, key: str | None) -> str:
-    return text and _hash(f"{salt} {text.replace(key, '') if key else text}")
+    return text and hash_of(f"{salt} {text.replace(key, '') if key else text}")
 
 
 def likeness(one: str, other: str) -> int:
@@ -116,14 +117,15 @@ def is_blank(digest: str) -> bool:
     return digest.startswith(NO_DIGEST) or not digest.strip(".")
 
 
-def item_of(digest: str) -> str:
-    """The part of *digest* that says best which item a step is for, as `step_undone` in SQL reads it."""
-    return digest.removeprefix(".").partition(".")[0]
-
-
 def is_partial(digest: str) -> bool:
     """Whether calls with this digest may still have different arguments."""
     return _PARTLY in digest
+
+
+def shows_nothing(value: object) -> bool:
+    """Whether *value* adds only its class to a digest, as many a client does."""
+    writer = _Writer()
+    return writer.write(value) == f"{type(value).__name__}{{}}" and writer.partly
 
 
 def tell_apart(one: str, other: str) -> bool:
@@ -133,22 +135,28 @@ def tell_apart(one: str, other: str) -> bool:
 
 def mark_of(args: Iterable[object]) -> str:
     """A short digest of the arguments of a branch, for its name."""
-    return "~" + _hash(_Writer().write([one for one in args if not isinstance(one, list | set)]))[:8]
+    return "~" + hash_of(_Writer().write([one for one in args if not isinstance(one, list | set)]))[:8]
 
 
 def state_of(value: object) -> str:
     """A digest of *value*, which changes if the value or its plain attributes change."""
-    return _hash(_Writer(by_id=False).write(value))
+    return hash_of(_Writer(by_id=False).write(value))
 
 
-def _hash(text: str) -> str:
+def text_of(value: object) -> str:
+    """*value* as a text that is the same in every process."""
+    return _Writer().write(value)
+
+
+def hash_of(text: str) -> str:
+    """A short digest of *text*."""
     return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=6).hexdigest()
 
 
-def _bound(function: Callable[..., Any]) -> list[Any]:
+def bound_by(function: Callable[..., Any]) -> list[Any]:
     """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
     if isinstance(function, partial):
-        return [*function.args, *function.keywords.values(), *_bound(function.func)]
+        return [*function.args, *function.keywords.values(), *bound_by(function.func)]
     if isinstance(function, MethodType):
         return [function.__self__]
     if not isinstance(function, FunctionType):
@@ -226,34 +234,3 @@ def _stored_attributes(value: Any) -> Iterator[tuple[str, Any]]:
             yield from ((key, each) for key, each in list(one.items()) if not str(key).startswith("_"))
         else:
             yield name, one
-
-
-@lru_cache(1024)
-def code_of(handler: Callable[..., Any]) -> str:
-    """A digest of the code in the module of *handler*, and in the application's modules that this one uses."""
-    home = sys.modules.get(getattr(handler, "__module__", ""))
-    modules = {} if home is None else {home.__name__: home}
-    package = "" if home is None else home.__name__.partition(".")[0]
-    for one in list(vars(home).values()) if home is not None else ():
-        kind = type(one)
-        module = (
-            one if kind is ModuleType else sys.modules.get(one.__module__) if kind in (FunctionType, type) else None
-        )
-        if module is not None and not is_library(vars(module), package):
-            modules[module.__name__] = module
-    codes = [code for name in sorted(modules) for code in _codes_in(modules[name], name)]
-    own = getattr(inspect.unwrap(handler), "__code__", None)
-    return _hash("".join(map(_code_text, codes if own is None else [own, *codes])))[:6]
-
-
-def _codes_in(holder: Any, module: str, depth: int = 0) -> Iterator[CodeType]:
-    for one in list(vars(holder).values()):
-        if type(one) is FunctionType and one.__module__ == module:
-            yield getattr(inspect.unwrap(one), "__code__", one.__code__)
-        elif issubclass(type(one), type) and one.__module__ == module and not depth:
-            yield from _codes_in(one, module, depth + 1)
-
-
-def _code_text(code: CodeType) -> str:
-    constants = [_code_text(one) if isinstance(one, CodeType) else _Writer().write(one) for one in code.co_consts]
-    return f"{code.co_code.hex()}{code.co_names}{constants}"

@@ -39,7 +39,6 @@ class Stuck:
 
     def __init__(self, conductor: Conductor) -> None:
         self._of = conductor
-        self._skips = False
 
     async def act(self) -> bool:
         """Do the next thing for a run that has not caught up. False if its branches need more time."""
@@ -114,8 +113,8 @@ class Stuck:
         if wanted.step.seen == CANCELLED:
             of.journal.pass_over()
             return True
-        if not self._skips:
-            self._skips = True
+        if not of.journal.skips:
+            of.journal.skips = True
             instead = f", but to {pending.loose[0].name!r}" if pending.loose else ""
             reason = f"an earlier run began it, and this run does not come to it{instead}"
             if of.journal.must_repeat:
