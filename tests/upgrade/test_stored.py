@@ -149,6 +149,25 @@ def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stor
     }
 
 
+@pytest.mark.parametrize("as_script", [False, True])
+def test_functions_that_were_all_closed_by_hand_stay_so(stored, release, as_script):
+    """Else a login that may only read could call the new functions that run with their owner's rights."""
+    stored.execute("revoke all on all functions in schema supervisor from public")
+
+    upgrade(stored, release, as_script)
+
+    assert held_by(stored, "-") == set()
+
+
+def test_functions_that_were_open_stay_so_beside_one_that_was_closed(stored):
+    stored.execute("revoke all on function supervisor.enqueue from public")
+
+    migrate(stored.conninfo)
+
+    closed = {form for (form,) in stored.rows(FORMS)} - {form for form, _, _ in held_by(stored, "-")}
+    assert {form.split("(")[0] for form in closed} == {"supervisor.enqueue"}
+
+
 def test_the_functions_of_a_release_keep_their_results(stored):
     """The release goes on calling them during a deploy, and `migrate` would change a result without a word."""
     results = """

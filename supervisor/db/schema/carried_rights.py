@@ -7,8 +7,8 @@ A new object gets
 * each right that someone had on all of the queue's objects of its kind, as after `grant ... on all tables in schema`.
   The four group roles are left out here, because rights.py states their rights.
 
-PostgreSQL opens a new function to PUBLIC. It is closed again if it has had a namesake or if the schema has the group
-roles, unless one of the two rules opens it.
+PostgreSQL opens a new function to PUBLIC. Unless one of the two rules does so too, it is closed again if it has had a
+namesake, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
 
 Always true: the rights on an object that existed before are not changed.
 
@@ -64,7 +64,8 @@ _CARRY: Final = """
                 select m.kind, m.identity, a.grantee, a.privilege, a.grantable from made m join on_all a using (kind))
             select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from made m
              where m.grantee = 0
-               and (prefix is not null or (m.kind, m.name) in (select e.kind, e.name from earlier e))
+               and (prefix is not null or (m.kind, m.name) in (select e.kind, e.name from earlier e)
+                    or (select bool_and(o.grantee is distinct from 0) from ours o where o.kind = m.kind))
                and (m.kind, m.identity, m.privilege) not in (
                        select c.kind, c.identity, c.privilege from carried c where c.grantee = 0)
              union all
