@@ -239,9 +239,9 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return Outcome.failed(error).at(run.stack)
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
-    if isinstance(error, LeaseLost):
+    if isinstance(error, LeaseLost) and any(one.job.id == error.job_id for one in run.together or (run,)):
         # Its transaction is rolled back. If only the session has moved, this worker still holds the job and releases
-        # it.
+        # it. The error of another job, whose `Job` the handler has kept, is a failure like any other.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
     if run.calls is None:
         return _lacking(run, _by_class(run, Outcome.from_exception(error), error), error)

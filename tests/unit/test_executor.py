@@ -14,7 +14,7 @@ import pytest
 
 from supervisor import Batch, Job, Snooze, handler, on_enqueue
 from supervisor.client.inheriting import with_inherited
-from supervisor.errors import InvalidHandler
+from supervisor.errors import InvalidHandler, LeaseLost
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
@@ -494,6 +494,20 @@ async def test_waiting_jobs_of_a_batch_handler_share_a_slot_and_end_on_their_own
     assert dict(sink.events()) == ends
     assert (slots.running, slots.slots_used) == ({}, 0)
     assert {entry.event for entry in board.read().entries} == {"done", "failed", "dead"}
+
+
+@handler("x.loses", batch=3)
+async def loses(items: Batch[Item]) -> None:
+    raise LeaseLost(int(items[0].what))
+
+
+@pytest.mark.parametrize(("of_job", "event"), [(1, "interrupted"), (2, "interrupted"), (7, "failed")])
+async def test_only_a_lost_lease_of_the_call_itself_costs_no_attempt(board, of_job, event) -> None:
+    """A handler that uses the `Job` of an earlier run would be claimed again at once, for ever."""
+    sink = Returned()
+    executor(board, sink, slots=1).take([item(n, str(of_job), "x.loses") for n in (1, 2)])
+    await wait_until_async(lambda: len(sink.runs) == 2)
+    assert sorted(sink.events()) == [(1, event), (2, event)]
 
 
 @handler("x.of_tenant", batch=10)
