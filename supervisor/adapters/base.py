@@ -43,6 +43,9 @@ SAVEPOINT: Final = (
 )
 TRANSACTION: Final = ("begin", "commit", ("rollback",))
 
+drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
+"""The alias of the Django database whose job runs here without a worker, as in a test."""
+
 statement_check: Final[ContextVar[Callable[[Any, Any], None] | None]] = ContextVar("statement_check", default=None)
 """Gets a psycopg connection and a statement before it is sent, and may refuse it (step_writes.py)."""
 

@@ -17,7 +17,6 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 import django
@@ -30,7 +29,7 @@ from psycopg import Connection, OperationalError, pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
-from supervisor.adapters.base import SyncAdapter
+from supervisor.adapters.base import SyncAdapter, drained_alias
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
@@ -39,9 +38,6 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
 
 _IDENTITY: Final = "select current_database(), pg_postmaster_start_time()"
-
-drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
-"""The database whose job runs here without a worker, as in a test."""
 
 
 def adapt(conn: object) -> DjangoAdapter | None:

@@ -116,7 +116,10 @@ class EachDatabase(Generic[T]):
         if self._answered.get(name) is not None:
             return mask(error.reason)
         if self._is_down(name):
-            return mask(f"it is down, or its address in {address_setting()} is wrong: {error.reason}")
+            return mask(
+                f"it is down, or its address in {address_setting()} is wrong: {error.reason}. Behind a pooler, a "
+                "server that refuses the pooler's login looks the same: see the pooler's log"
+            )
         return mask(f"the login has failed, so check its address in {address_setting()}: {error.reason}")
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:

@@ -20,7 +20,8 @@ SkipDown = Annotated[
     bool,
     typer.Option(
         "--skip-down",
-        help="With several databases: name those that are down, but fail only if all are. A refused login still fails.",
+        help="With several databases: name those that are down, but fail only if all are. A refused login still "
+        "fails, but a server that refuses the login of a pooler can look down: see the pooler's log.",
     ),
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]

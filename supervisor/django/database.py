@@ -21,7 +21,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
 from supervisor import adapters
-from supervisor.adapters.django import drained_alias
+from supervisor.adapters.base import drained_alias
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.runtime.id_ranges import check_database_name

@@ -9,8 +9,9 @@
 If several databases could have the task and none of them is the inner one, it is refused.
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
-the usual one: the task would wait there for ever. If nothing shows which queues the project uses, the task commits
-with its transaction, and the caller is warned.
+the usual one: the task would wait there for ever. But if the usual one depends on the tenant or the worker, it gets no
+task of another tenant. If nothing shows which queues the project uses, the task commits with its transaction, and the
+caller is warned.
 
 Elsewhere: the order of the blocks (nesting.py).
 """
@@ -126,7 +127,9 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
         return False
     if adapters.of(connections[alias]).run(tasks_sql.is_read_only()):
         return False
-    if served or not ((belongs(usual) and was_served(usual)) or _has_apps_of_its_own(alias)):
+    if served or (alias != DEFAULT_DB_ALIAS and not is_always(usual)):  # the usual queue may be another tenant's
+        return True
+    if not ((belongs(usual) and was_served(usual)) or _has_apps_of_its_own(alias)):
         return True
     if warn:
         warnings.warn(

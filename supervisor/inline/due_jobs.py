@@ -217,7 +217,7 @@ class Runs:
 
     def performance(self, job: ClaimedJob) -> Performance:
         """The next run of *job*."""
-        return Performance(job, self.offers(job))
+        return Performance(job, self.offers(job), drained=True)
 
     def ended(self, performance: Performance) -> None:
         """A handler has ended, and its end is not stored yet."""

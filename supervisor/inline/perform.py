@@ -12,10 +12,10 @@ import inspect
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
-from supervisor.client.inheriting import parent_headers
+from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import UnknownKind
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import concerning, in_one_context, provided
@@ -62,6 +62,8 @@ class Performance:
     Args:
         offers: What the Job object of the handler needs from its surroundings (job_services.py).
         cancel: Ask the handler to stop as soon as it has begun.
+        drained: The caller is a test that may have enqueued for several tenants, so `on_enqueue` hooks must not see its
+            context variables.
 
     Attributes:
         value: What the handler has returned.
@@ -69,11 +71,12 @@ class Performance:
 
     services: ClassVar[type[Services]] = Services
 
-    def __init__(self, job: ClaimedJob, offers: Offers, *, cancel: bool = False) -> None:
+    def __init__(self, job: ClaimedJob, offers: Offers, *, cancel: bool = False, drained: bool = False) -> None:
         self.run = Run(job, 0)
         self.exception: BaseException | None = None
         self.value: object = None
         self._cancel = cancel
+        self._drained = drained
         self._offers = offers
         offers.hooks.made.update(provided)
 
@@ -108,7 +111,8 @@ class Performance:
         """Let the jobs that are added in the block inherit from this one."""
         outer = parent_headers.set(handed_on_by_all([self.run.job.headers], handler.batch_by))
         try:
-            yield
+            with hidden_from_hooks() if self._drained else nullcontext():
+                yield
         finally:
             parent_headers.reset(outer)
 

@@ -277,8 +277,11 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
     stays, and one whose value is None is left out. Jobs that these jobs add inherit the headers. If the function
     raises, nothing is enqueued.
 
-    Return each name always, with None if it has no value. If neither a hook nor the running job names any header, all
-    that a job gets by `headers=` are inherited.
+    Return each name always, with None if it has no value. In a handler, None stands for the running job's header of
+    that name. If neither a hook nor the running job names any header, all that a job gets by `headers=` are inherited.
+
+    In `drain` it sees only the context variables that the job has set, not those of the test. Unless the value is a
+    text, the job must set another object than the one that the test has left there.
     """
     hook = Hook(fn)
     if hook.yields or hook.is_async:

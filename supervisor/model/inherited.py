@@ -66,18 +66,17 @@ def batch_key(headers: str, batch_by: Sequence[str] | None) -> str:
 
 
 def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
-    """What one call hands on: the inherited headers and those of *batch_by*, if they are equal in all its jobs.
+    """The headers that are equal in all jobs of one call. Those of *batch_by* count as inherited.
 
     *headers* has those of each job, as JSON.
     """
     if batch_by is None:
         return headers[0]
+    each = [json.loads(one) for one in dict.fromkeys(headers)]
     try:
-        first, *others = (
-            {name: own.get(name) for name in (*inherited_names(own), *batch_by)}
-            for own in map(json.loads, dict.fromkeys(headers))
-        )
+        listed = {*batch_by, *(name for own in each for name in inherited_names(own))}
     except InvalidJob:  # only jobs with the same headers share this call, and an enqueue in it raises the error
         return headers[0]
-    equal = {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
-    return json.dumps({**equal, INHERITED_HEADER: list(equal)})
+    equal = {name: value for name, value in each[0].items() if all(own.get(name) == value for own in each)}
+    names = [name for name in listed if all(own.get(name) == equal.get(name) for own in each)]
+    return json.dumps({**equal, INHERITED_HEADER: sorted(names)})

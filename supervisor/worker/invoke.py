@@ -25,13 +25,14 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from supervisor.client.inheriting import parent_headers
 from supervisor.errors import LeaseLost
 from supervisor.model import job as context
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
+from supervisor.model.hooks import hooks
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
 from supervisor.model.steps import INHERITED_HEADER, is_wait, shown_headers
@@ -45,6 +46,8 @@ from supervisor.worker.job_services import Offers, WorkerRunServices
 from supervisor.worker.leftovers import forks
 from supervisor.worker.run import Run
 from supervisor.worker.tracing import NO_SPAN, RunSpan
+
+_ENQUEUE_HOOKS: Final = hooks().enqueues
 
 
 def job_of(job: ClaimedJob, deadline: float | None, services: context.RunServices) -> Job:
@@ -93,7 +96,7 @@ class Invoker:
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
-            if INHERITED_HEADER in run.job.headers:
+            if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
@@ -117,7 +120,7 @@ class Invoker:
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
-            if INHERITED_HEADER in run.job.headers:
+            if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)

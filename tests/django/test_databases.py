@@ -17,12 +17,13 @@ from django.db import connections, transaction
 from django.test import TestCase, override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
-from supervisor import Ended, Job, handler
+from supervisor import Ended, Job, enqueue, handler, on_enqueue
 from supervisor.adapters.django import connected_like
 from supervisor.django import checks, database, job_atomic, task, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.running import declare
 from supervisor.django.schema import install
+from supervisor.model.hooks import hooks
 from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.id_ranges import ids_of
 from supervisor.testing import drain
@@ -255,10 +256,40 @@ def test_an_on_commit_in_the_transaction_of_another_tenant_counts_as_the_inner_b
     assert [one.id.partition(":")[0] for one in found] == ["three", "two", "three"]
 
 
-def test_an_inner_queue_that_no_service_has_run_is_passed_over_with_a_warning(queues):
+@pytest.mark.parametrize("router", [OfTenant, OfRequest, object])
+def test_a_task_waits_for_the_first_service_of_its_tenant_and_goes_to_no_other(queues, monkeypatch, router):
     serve(queues["two"])
-    with for_tenant("two"), pytest.warns(RuntimeWarning, match="no service has ever run the queue of 'three'"):
-        assert enqueue_in("two", "three").id.startswith("two:")
+    monkeypatch.setenv(database.NAME_VARIABLE, "two")
+    with for_tenant("two", router), warnings.catch_warnings(record=True, action="always") as said:
+        enqueue_in("three")
+        enqueue_in("two", "three")
+        with transaction.atomic(using="three"):
+            transaction.on_commit(lambda: add.enqueue(1), using="three")
+    assert (with_jobs(queues), queues["three"].statuses()) == (["three"], {"queued": 3})
+    assert sum("waits in the queue of 'three'" in str(one.message) for one in said) == (0 if router is OfTenant else 3)
+
+
+def test_a_task_of_a_new_tenant_does_not_go_to_the_default_database(queues):
+    serve(queues["default"])
+    with routed(OfTenant):
+        assert enqueue_in("two").id.startswith("two:")
+
+
+def test_an_enqueue_hook_knows_the_database_of_a_drain(queues, monkeypatch):
+    monkeypatch.setattr(sys.modules[handler.__module__], "_registry", {})
+
+    @handler("top")
+    def top():
+        enqueue(connections["two"], "child", in_=600)
+
+    top.enqueue(connections["two"])
+    before = list(hooks().enqueues)
+    try:
+        on_enqueue(lambda: {"of": worker_database()})
+        drain(connections["two"])
+    finally:
+        hooks().enqueues[:] = before
+    assert queues["two"].value("select headers ->> 'of' from supervisor.job where kind = 'child'") == "two"
 
 
 def test_a_task_is_refused_if_the_inner_transaction_is_not_known(queues):

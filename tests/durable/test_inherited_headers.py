@@ -130,6 +130,43 @@ def test_a_header_of_batch_by_is_inherited_also_if_sql_has_not_listed_it(stage):
     assert headers(stage.conn, "private") == [("many", "1"), ("child", None)]
 
 
+@pytest.mark.parametrize("batch_by", [None, "region"])
+def test_a_header_that_the_hook_names_is_inherited_also_if_sql_has_not_listed_it(stage, batch_by):
+    @handler("top", batch=5, batch_by=batch_by)
+    def top(items: Batch[Item]) -> None:
+        enqueue(stage.conn, "child", in_=600)
+
+    tenant.set(None)
+    stage.conn.execute("""select supervisor.enqueue('top', headers => '{"tenant": "a", "region": 1, "private": 1}')""")
+    stage.go()
+    assert headers(stage.conn) == [("top", "a"), ("child", "a")]
+    assert headers(stage.conn, "private") == [("top", "1"), ("child", None)]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_in_a_drain_the_handler_sees_the_variables_of_the_test_but_the_hook_does_not(stage, is_async):
+    seen = []
+
+    def plain() -> None:
+        seen.append(tenant.get())
+        enqueue(stage.conn, "child", in_=600)
+        tenant.set("b")  # the very object that the test has set
+        enqueue(stage.conn, "for b", in_=600)
+
+    async def awaited() -> None:
+        await asyncio.to_thread(plain)
+
+    top = handler("top")(awaited if is_async else plain)
+    for name in ("a", None, "b"):
+        tenant.set(name)
+        top.enqueue(stage.conn)
+    stage.go()
+    enqueue(stage.conn, "afterwards")
+    assert seen == ["b"] * 3
+    assert [value for kind, value in headers(stage.conn) if kind == "child"] == ["a", None, "b"]
+    assert [value for kind, value in headers(stage.conn) if kind in ("for b", "afterwards")] == ["b"] * 4
+
+
 def test_a_handler_may_enqueue_for_other_tenants(stage):
     @handler("leaf")
     def leaf() -> None: ...

@@ -1,6 +1,7 @@
 """Three databases as one fleet: the commands, the services and the dashboard, also while one is down or frozen."""
 
 import json
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -192,6 +193,15 @@ def test_a_server_that_refuses_the_login_is_not_down_but_one_without_a_free_conn
     ran = commands(tmp_path, listed({"us": db}, eu=wrong["password"]))("migrate", "--skip-down")
     assert (ran.code, "its address in SUPERVISOR_DATABASES_FILE" in ran.err) == (exit_codes.UNAVAILABLE, True)
     assert commands(tmp_path, listed({"us": db, "full": blank_db}))("migrate", "--skip-down").code == 0
+
+
+def test_a_database_that_a_pooler_keeps_waiting_is_skipped_with_a_word_on_its_log(db: Database, tmp_path: Path) -> None:
+    """PgBouncer keeps its clients waiting while the server refuses its password."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        waits = make_conninfo(db.conninfo, host="127.0.0.1", port=silent.getsockname()[1])
+        cli = commands(tmp_path, listed({"us": db}, eu=waits), SUPERVISOR_CONNECT_TIMEOUT_S="2")
+        ran = cli("migrate", "--skip-down")
+    assert (ran.code, "see the pooler's log" in ran.err) == (0, True)
 
 
 def test_a_database_that_has_answered_is_not_called_down(db: Database) -> None:

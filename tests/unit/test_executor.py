@@ -587,6 +587,41 @@ async def test_with_an_enqueue_hook_also_headers_that_are_not_inherited_keep_job
     assert [call[1:] for call in calls] == expected
 
 
+@handler("x.parent")
+def parent(what: str) -> None:
+    [child] = with_inherited([NewJob("child")])
+    calls.append([json.loads(child.headers_json).get("tenant"), what])
+
+
+@handler("x.async_parent")
+async def async_parent(what: str) -> None:
+    parent.fn(what=what)
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [
+        *((kind, [["a", "1"], ["b", "2"]]) for kind in ("x.parent", "x.async_parent", "x.of_tenant")),
+        ("x.by_tenant", [["a", None, "1"], ["b", "2", "2"]]),
+    ],
+)
+async def test_a_header_that_the_hook_names_is_inherited_from_a_job_of_cron_or_sql(
+    board: Scoreboard, kind: str, expected: list[list[str | None]]
+) -> None:
+    calls.clear()
+    sink, before = Returned(), list(hooks().enqueues)
+    given = [{"tenant": "a", "schedule": "nightly"}, {"tenant": "b", "request": "2"}]
+    try:
+        on_enqueue(lambda: {"tenant": None, "request": None})
+        executor(board, sink, slots=1).take(
+            [item(n, str(n), kind, headers=json.dumps(one)) for n, one in enumerate(given, 1)]
+        )
+        await wait_until_async(lambda: len(sink.runs) == 2)
+    finally:
+        hooks().enqueues[:] = before
+    assert calls == expected
+
+
 @pytest.mark.parametrize(
     ("options", "why"),
     [
