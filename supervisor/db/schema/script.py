@@ -5,6 +5,9 @@
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
+Like `migrate`, it waits only briefly for a lock, gives all its locks back, and tries again. So it gives way before the
+server looks for a deadlock and ends a producer. It tries for the caller's `lock_timeout`, or for a minute without one.
+
 Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
 too leaves the functions of a newer release alone. It gives the settings of Citus back, because the caller's transaction
 may go on with tables that Citus must distribute.
@@ -22,6 +25,7 @@ from supervisor.db.schema import carried_rights, citus, installing, late_indexes
 from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
+_PATIENCE_S: Final = 60
 _BEGIN: Final = """\
 -- The schema of pg-supervisor {release}: {{schema}} from version {since} to {known}.
 -- Made by `supervisor migrate --sql`. It is one statement: all of it is applied, or nothing.
@@ -31,9 +35,16 @@ declare
     prefix text;
     newer text;
     citus_settings jsonb := {citus_settings};
+    lock_timeout constant text := current_setting('lock_timeout');
+    patience constant interval := coalesce(nullif(lock_timeout::interval, '0'), '{patience_s} s');
+    give_up_at timestamptz;
 begin
     perform pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || {{schema_literal}}, 0));
     {stay_local}
+    give_up_at := clock_timestamp() + patience;
+    loop
+    begin
+    perform set_config('lock_timeout', '{lock_wait_ms}ms', true);
     {refusals}
     if not exists (select from pg_catalog.pg_namespace where nspname = {{schema_literal}}) then
         create schema {{schema}};
@@ -46,6 +57,7 @@ begin
             using hint = format('Make the text for it: supervisor migrate --sql --from %s', installed);
     end if;
 """
+_LOCK_JOBS: Final = "    lock table {schema}.job;\n"
 _MIGRATION: Final = """
     -- {name}
     execute $sql$
@@ -94,6 +106,15 @@ $sql$, '{{role}}', prefix || '_{purpose}');
 _LAST: Final = """\
     end functions;{naming}
     {two_phase}
+    exit;
+    exception when lock_not_available or deadlock_detected then
+        if clock_timestamp() > give_up_at then
+            raise;
+        end if;
+    end;
+    perform pg_sleep(0.2 + 0.6 * random());
+    end loop;
+    perform set_config('lock_timeout', lock_timeout, true);
     perform set_config(key, value, true) from jsonb_each_text(citus_settings);
 end
 $migrate$;
@@ -111,7 +132,10 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     named = {"since": since, "known": known, "release": VERSION}
     local = {"citus_settings": citus.SETTINGS, "stay_local": citus.STAY_LOCAL}
     refusals = citus.refusals(schema, TABLES)
-    parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named)]
+    waits = {"patience_s": _PATIENCE_S, "lock_wait_ms": int(migrate.LOCK_WAIT_S * 1000)}
+    parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named, **waits)]
+    if 0 < since < known:  # producers and workers take this table first, so none of them then holds another one
+        parts.append(_LOCK_JOBS)
     parts.append(carried_rights.note())
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:

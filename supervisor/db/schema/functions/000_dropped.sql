@@ -3,7 +3,8 @@
 -- List a function here only while a database of a published release can have it. tests/upgrade/test_stored.py checks
 -- that an upgraded database has the same functions as a new one.
 --
--- Elsewhere: functions that have gained parameters, or have another result (999_replaced.sql).
+-- Elsewhere: functions that have gained parameters, or have another result (999_replaced.sql); those that a call
+-- may need which is under way during the migration (998_previous.sql).
 
 -- The published release does not call these.
 drop function if exists
@@ -14,18 +15,11 @@ drop function if exists
 -- Only other functions call these, and they now call a form with other parameters.
 drop function if exists
     {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
-    {schema}.add_keyed(bigint, text, jsonb, text, integer, timestamptz, timestamptz, integer, integer, interval, text, text, jsonb,
-                       interval, text[], boolean, {schema}.gated, bigint[], text),
-    {schema}.advance(bigint[], integer),
     {schema}.cancel_waiting(timestamptz, integer),
-    {schema}.fair_name(text, jsonb),
-    {schema}.give_turn(bigint, text, integer),
     {schema}.lacks_alone({schema}.job, text),
     {schema}.named_step(bigint, text, text),
     {schema}.note_failure(bigint, text, text, boolean),
-    {schema}.pass_concurrency(text),
-    {schema}.pass_order(text),
-    {schema}.pass_rate(text),
+    {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
     {schema}.rate_step(integer, interval),
     {schema}.schedule_job({schema}.schedule),
     {schema}.wait_for_need({schema}.job, text, boolean, float8),

@@ -364,13 +364,13 @@ begin
 end
 $fn$;
 
--- run_ended: free the keys of jobs with gates that are done. Internal; the caller has deleted the jobs.
+-- free_keys: free the keys of jobs with gates that are done. Internal; the caller has deleted the jobs.
 --
 -- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs at once. It is false if the
 --          transaction may stay open for long, because it would keep the locks of the keys.
 -- Returns  the ids that were admitted, as advance does.
 -- Locks    keys are only tried, at most 64 of each gate per call, because the server's table of locks has a fixed size.
-create or replace function {schema}.run_ended(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
+create or replace function {schema}.free_keys(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
     v_orders        text[];

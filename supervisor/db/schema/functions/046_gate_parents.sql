@@ -14,14 +14,14 @@ begin
 end
 $fn$;
 
--- pass_parents: admit a job, or move it to its next gate, if it no longer waits for any parent. The caller has locked
+-- pass_child: admit a job, or move it to its next gate, if it no longer waits for any parent. The caller has locked
 -- its key.
 --
 -- Params   p_parents: the parents that have ended; null: any of them may have ended.
 -- Parents  A parent that is still in the table leaves a note when it ends. If it is ending right now, it may not have
 --          seen the link, so the job is checked again. A parent that is neither in the table nor dead is done. For a
 --          dead parent, the link says whether the job waits, is cancelled or goes on.
-create or replace function {schema}.pass_parents(p_child bigint, p_parents bigint[]) returns bigint[]
+create or replace function {schema}.pass_child(p_child bigint, p_parents bigint[]) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
     v_again boolean := false;

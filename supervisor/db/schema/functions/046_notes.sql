@@ -88,7 +88,7 @@ begin
             when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_got);
             when {parents_gate} then
                 foreach v_key in array v_got loop
-                    v_in := v_in || {schema}.pass_parents(v_key::bigint, (
+                    v_in := v_in || {schema}.pass_child(v_key::bigint, (
                         select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
                           from unnest(v_gates, v_notes) as n (gate, key)
                          where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key));

@@ -215,7 +215,7 @@ begin
         if v_gated is not null then
             -- Admit jobs only together with a claim. A handler's own transaction may stay open after its
             -- acknowledgement.
-            v_let_in := {schema}.run_ended(v_gated, v_started, p_limit > 0 and p_queues <> '{}');
+            v_let_in := {schema}.free_keys(v_gated, v_started, p_limit > 0 and p_queues <> '{}');
         end if;
         if exists (select from {schema}.awaited a where a.until > v_now) then
             perform {schema}.tell_awaited(v_acked);

@@ -51,7 +51,7 @@ begin
         perform {schema}.parents_ended(v_acked);
     end if;
     if v_gated is not null then
-        v_let_in := {schema}.run_ended(v_gated, v_started, false);
+        v_let_in := {schema}.free_keys(v_gated, v_started, false);
         perform {schema}.tell_let_in(v_let_in);
     end if;
     if exists (select from {schema}.awaited a where a.until > v_now) then
@@ -99,7 +99,7 @@ begin
         values (v_now, v_now - make_interval(secs => p_took), {g.history_columns});
     end if;
     if g.gated then
-        perform {schema}.run_ended(array[p_id], array[g.started_at], false);
+        perform {schema}.free_keys(array[p_id], array[g.started_at], false);
     end if;
     if exists (select from {schema}.job_after l where l.parent = p_id) or exists (select from {schema}.awaited a where a.job_id = p_id) then
         perform {schema}.parents_ended(array[p_id]);

@@ -225,7 +225,7 @@ begin
 end
 $fn$;
 
--- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by run_ended.
+-- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by free_keys.
 --
 -- Values   are kept only where the history keeps payloads, and of each job only the first 16 MiB: a column cannot hold
 --          more than 1 GB. A NUL becomes the six characters of its escape: no function of PostgreSQL can look into JSON

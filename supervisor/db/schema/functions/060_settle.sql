@@ -365,7 +365,7 @@ begin
         select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
           into v_gated, v_started from gone g;
         if v_gated is not null then
-            perform {schema}.run_ended(v_gated, v_started, false);
+            perform {schema}.free_keys(v_gated, v_started, false);
         end if;
         if exists (select from {schema}.job_after l where l.parent = any (v_done)) then
             perform {schema}.parents_ended(v_done);

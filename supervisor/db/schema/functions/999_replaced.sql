@@ -7,17 +7,26 @@
 -- * A function that this installation has renamed, because its result has changed (installing.py).
 do $do$
 declare
-    f regprocedure;
+    f      regprocedure;
+    detail text;
 begin
     for f in select distinct old.oid
                from pg_catalog.pg_proc old
                join pg_catalog.pg_proc new using (pronamespace)
               where pronamespace = {schema_literal}::regnamespace
                 and (old.proname = new.proname and old.pronargs < new.pronargs
-                     and old.proname in ('enqueue', 'options_problem', 'set_queue', 'store_logs')
+                     and old.proname in ('enqueue', 'set_queue', 'store_logs')
                      or old.proname = new.proname || ' replaced')
     loop
-        execute format('drop function %s', f);
+        begin
+            execute format('drop function %s', f);
+        exception when dependent_objects_still_exist then
+            get stacked diagnostics detail = pg_exception_detail;
+            raise exception using errcode = sqlstate, message = concat(
+                'the migration must replace the function ', f::oid::regproc, ', but ',
+                replace(replace(detail, f::text, f::oid::regproc::text), chr(10), '; '),
+                '. Nothing was changed. Drop what depends on it, migrate, and create that again');
+        end;
     end loop;
 end
 $do$;

@@ -1,0 +1,108 @@
+-- Internal functions of the published release, with the meaning that they have there. This release calls none of them.
+--
+-- A call that begins during a migration waits for a table, and then goes on with its old text. From there it calls the
+-- functions of this release, by their old names and parameters. tests/upgrade/test_calls_under_way.py holds such calls.
+--
+-- What must hold   The old callers never unpark a job, so each function here unparks the jobs that it admits.
+-- Elsewhere        functions that no such call can reach (000_dropped.sql).
+
+-- options_problem, without tags and finish_within.
+create or replace function {schema}.options_problem(
+    p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,
+    p_rate_key text, p_rate_limit integer, p_rate_period_s float8, p_after bigint[], p_after_failed text,
+    p_unique_for_s float8, p_unique_states text[], p_start_within_s float8, p_rate_cost integer,
+    p_fair_key text, p_fair_weight integer
+) returns text
+language sql stable as $fn$
+    select {schema}.options_problem($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, null, null)
+$fn$;
+
+-- fair_name: the fair_key of a job, with its arguments instead of the names in braces.
+create or replace function {schema}.fair_name(p_key text, p_payload jsonb) returns text
+language plpgsql immutable as $fn$
+declare
+    v_name text;
+begin
+    if strpos(p_key, '{') = 0 then
+        return p_key;
+    end if;
+    for v_name in select distinct m[1] from regexp_matches(p_key, '[{]([^{}]+)[}]', 'g') as m loop
+        p_key := replace(p_key, '{' || v_name || '}', coalesce(p_payload ->> v_name, ''));
+    end loop;
+    return left(p_key, 1000);
+end
+$fn$;
+
+-- give_turn: set the fair_key and the place of a job that the caller has just added or replaced.
+create or replace function {schema}.give_turn(p_id bigint, p_key text, p_weight integer) returns void
+language plpgsql as $fn$
+begin
+    update {schema}.job j set fair_key = {schema}.fair_name(p_key, j.payload), fair_weight = p_weight where j.id = p_id;
+    perform {schema}.take_turns(array[p_id]);
+end
+$fn$;
+
+-- add_keyed, with a parameter for each option.
+create or replace function {schema}.add_keyed(
+    p_id bigint, p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_now timestamptz,
+    p_max_attempts integer, p_max_crashes integer, p_timeout interval, p_unique_key text, p_on_conflict text, p_headers jsonb,
+    p_keep interval, p_states text[], p_gated boolean, p_gate {schema}.gated, p_after bigint[], p_failed text
+) returns table (id bigint, created boolean, replaced boolean)
+language plpgsql as $fn$
+declare
+    v_job record;
+begin
+    select p_kind as kind, p_payload as payload, p_queue as queue, p_priority as priority, p_run_at as run_at, p_now as created_at,
+           p_max_attempts as max_attempts, p_max_crashes as max_crashes, p_timeout as timeout, p_unique_key as unique_key,
+           p_on_conflict as on_conflict, p_headers as headers, p_keep as unique_for, p_states as unique_states, p_after as after,
+           p_failed as after_failed, unset.*
+      into v_job from jsonb_to_record('{}') as unset ({kept_columns});
+    return query select * from {schema}.add_keyed(p_id, v_job, p_gated, p_gate);
+end
+$fn$;
+
+-- unparked: unpark admitted jobs, and return them.
+create or replace function {schema}.unparked(p_ids bigint[]) returns bigint[]
+language plpgsql as $fn$
+begin
+    perform {schema}.unpark(p_ids, null);
+    return p_ids;
+end
+$fn$;
+
+-- run_ended: as free_keys.
+create or replace function {schema}.run_ended(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked({schema}.free_keys(p_ids, p_started, p_hand_on))
+$fn$;
+
+-- advance, for those of the jobs that are at the gate p_from.
+create or replace function {schema}.advance(p_ids bigint[], p_from integer) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked(({schema}.advance(p_from, array_agg(g.job_id), array_agg(g.ctid), null)).let_in)
+      from {schema}.gated g where g.job_id = any (p_ids) and g.gate = p_from
+$fn$;
+
+-- pass_parents: as pass_child.
+create or replace function {schema}.pass_parents(p_child bigint, p_parents bigint[]) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked({schema}.pass_child(p_child, p_parents))
+$fn$;
+
+-- pass_order, for one key.
+create or replace function {schema}.pass_order(p_key text) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked({schema}.pass_order(array[p_key], array[p_key]))
+$fn$;
+
+-- pass_concurrency, for one key.
+create or replace function {schema}.pass_concurrency(p_key text) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked({schema}.pass_concurrency(array[p_key]))
+$fn$;
+
+-- pass_rate, for one key.
+create or replace function {schema}.pass_rate(p_key text) returns bigint[]
+language sql as $fn$
+    select {schema}.unparked({schema}.pass_rate(array[p_key]))
+$fn$;
