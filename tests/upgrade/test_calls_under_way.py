@@ -41,12 +41,15 @@ OPTIONS = {
 }
 AS_STORED = """
 select j.payload, j.fair_key, j.unique_key is null, j.start_by is null, j.run_at = supervisor.parked_at(), g.gate,
-       g.ordering_key is null, g.concurrency_limit, g.rate_limit, array(select parent from supervisor.job_after where child = j.id)
+       g.ordering_key is null, g.concurrency_limit, g.rate_limit,
+       array(select parent from supervisor.job_after where child = j.id)
   from supervisor.job j left join supervisor.gated g on g.job_id = j.id where j.id = %s
 """
 WORK = """
-select id, claims from supervisor.work({session}, '{{{ids}}}', '{{{ones}}}', '{{{ones}}}', 2, '{{{queue}}}', '{{0}}', '{{-infinity}}',
-                                       '{{0}}', 9, '1 h', 9, null, 9, '{{}}', null, null, null) where lane is not null
+select id, claims
+  from supervisor.work({session}, '{{{ids}}}', '{{{ones}}}', '{{{ones}}}', 2, '{{{queue}}}', '{{0}}', '{{-infinity}}',
+                       '{{0}}', 9, '1 h', 9, null, 9, '{{}}', null, null, null)
+ where lane is not null
 """
 CHECK_GATES = "select looked from supervisor.pass_gates('-infinity', 100)"
 
@@ -148,7 +151,8 @@ def test_the_end_of_a_run_lets_the_next_job_of_its_key_run(old, across_the_migra
     old.execute(f"select supervisor.open_session({session}, null, 'old', 600)")
     ends = {
         "work": WORK,
-        "result": "select supervisor.finish_with_results({session}, '{{{ids}}}', '{{1}}', '{{1}}', 2, '{{7}}', '{{60}}')",
+        "result": "select supervisor.finish_with_results({session}, '{{{ids}}}', '{{1}}', '{{1}}', 2,"
+        " '{{7}}', '{{60}}')",
         **{
             event: f"select supervisor.settle({{session}}, array[{{ids}}], array[1], array['{event}'], array['why'],"
             " array['permanent'], array[0], array[1], array[1], 2, 60)"
