@@ -494,14 +494,9 @@ class Job:
         Give it to a provider as its idempotency key. In the function of a step it is the key of that step, and *name*
         may be left out. Elsewhere it is for the next use of *name* in this branch.
 
-        After `jobs retry --from`, `--from-start` or an undo, a call with the name and arguments of a forgotten step
-        gets its key, unless it was undone. A call for another item gets a new key: pass each step the id of its item.
-        A step keeps its key with other arguments if it is the only use of its name and in no loop, or if all repeated
-        steps of other names have returned the same as before (which is unknown for encrypted values).
-
-        Raises:
-            InvalidStep: It is unknown whether the call repeats a forgotten step, or the job has forgotten more than
-                10,000. The job is dead, and its error says how to answer.
+        A key belongs to the first, second or later use of a name, whatever its arguments are. So after `jobs retry
+        --from` or `--from-start` a loop must get the same items in the same order. If it may not, or if a pool
+        hands them out, give the provider a key that you make from the item's id.
         """
         return self._steps().key(name)
 

@@ -40,12 +40,9 @@ FOLLOWS_HEADER: Final = "supervisor-follows"
 FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
 """The header of that job, with the id of its latest follow-up."""
 UNDONE_HEADER: Final = "supervisor-undone"
-"""Another one of that job: the names whose steps all have new keys, each with the follow-up that has undone one.
-A name may also have an object, with a follow-up for each use ("TURN BRANCH") and perhaps for "all" others."""
-FORGOTTEN_HEADER: Final = "supervisor-forgotten"
-"""The header with the keys of the steps that a job has forgotten (`remember_keys` in SQL)."""
-MAX_FORGOTTEN: Final = 10_000
-"""How many keys that header may have."""
+"""Another one of that job: the names of its steps that were undone. Each has the follow-up that last did so: for all
+uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others. Under "items" that
+object has the uses that were forgotten with them, by the digests of their arguments."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000
@@ -75,13 +72,6 @@ def round_of(headers: str) -> int:
     return found if isinstance(found, int) else 0
 
 
-def shown_headers(headers: str) -> dict[str, Any]:
-    """These *headers* (JSON text) for the handler, which may hand them on to other jobs."""
-    found: dict[str, Any] = json.loads(headers)
-    found.pop(FORGOTTEN_HEADER, None)
-    return found
-
-
 def undone_steps(headers: str) -> dict[str, Any]:
     """What UNDONE_HEADER has among these *headers* (JSON text)."""
     found = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
@@ -92,6 +82,12 @@ def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> obje
     """The follow-up that last undid this use of the step *name*, or None. *undone* is from `undone_steps`."""
     found = undone.get(name)
     return found.get(f"{turn} {branch}", found.get("all")) if isinstance(found, dict) else found
+
+
+def forgotten_uses(undone: dict[str, Any], name: str) -> dict[str, str]:
+    """The uses of the step *name* that were forgotten with an undone one, by the digests of their arguments."""
+    found = undone.get(name)
+    return found.get("items", {}) if isinstance(found, dict) else {}
 
 
 class Waiting(BaseException):

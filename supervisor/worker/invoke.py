@@ -17,6 +17,7 @@ frameworks keep per thread (frameworks.py).
 
 import asyncio
 import inspect
+import json
 import math
 import time
 from collections.abc import Awaitable
@@ -35,7 +36,7 @@ from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
-from supervisor.model.steps import INHERITED_HEADER, is_wait, shown_headers
+from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
@@ -61,7 +62,7 @@ def job_of(job: ClaimedJob, deadline: float | None, services: context.RunService
         crashes=job.crashes,
         created_at=datetime.fromtimestamp(job.created_at, UTC),
         run_at=datetime.fromtimestamp(job.run_at, UTC),
-        headers=shown_headers(job.headers) if job.headers != "{}" else {},
+        headers=json.loads(job.headers) if job.headers != "{}" else {},
         deadline=deadline,
         token=job.token,
         services=services,

@@ -357,7 +357,6 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "move_waits": (),
     "forget_steps": (),
     "forget_from": (),
-    "remember_keys": (),
     "retry_job_from": _OPERATOR,
     "answer_step": _OPERATOR,
     "retry_job": _OPERATOR,

@@ -11,7 +11,7 @@ Only then does anything new begin.
     steps.py                       what a handler calls; function.py, transaction.py: the two steps with effects
     block_limit.py                 the timeout of a transaction
     call.py, origin.py, items.py   one such call, and what identifies it in all runs
-    forgotten.py, code_digest.py   its key after steps were forgotten; whether the code has changed since it was stored
+    code_digest.py                 whether the handler's code has changed since a step was stored
     series.py                      the calls that a library makes for a branch, such as those of an agent
     branches.py, watch.py          the tasks, threads and timers of a handler, and how they are noticed
     locks.py, time_limits.py       where a branch of a later run waits, so that it passes as it did before

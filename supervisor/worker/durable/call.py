@@ -17,7 +17,6 @@ from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
-from supervisor.worker.durable.items import Item
 from supervisor.worker.durable.origin import NO_DIGEST
 
 if TYPE_CHECKING:
@@ -73,12 +72,10 @@ class Call:
     # A step:
     key: str | None = None
     """The key that the branch has taken for it beforehand."""
-    item = Item()
-    """What its arguments show. It is only looked at if the job has forgotten steps."""
     find_after: float | None = None
     """None if the step has no `find`."""
     announced = False
-    """Whether its start is stored before its function is called: `find`, follow-ups and keys depend on a lost call."""
+    """Whether its start is stored before its function is called: `find` and follow-ups have to know of a lost call."""
     in_doubt = False
     """Whether an earlier call of its function may have had its effect."""
     only_asks = False

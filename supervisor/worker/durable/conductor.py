@@ -33,7 +33,6 @@ from supervisor.runtime.log import get_logger
 from supervisor.worker.durable.branches import upwards
 from supervisor.worker.durable.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
 from supervisor.worker.durable.code_digest import code_of
-from supervisor.worker.durable.forgotten import ForgottenKeys
 from supervisor.worker.durable.journal import Journal
 from supervisor.worker.durable.locks import AtLock
 from supervisor.worker.durable.notes import Notes
@@ -89,14 +88,11 @@ class Conductor:
         self.cancelled: list[Call] = []
         self.unseen: list[Call] = []
         """The calls whose outcomes came too late for this run."""
-        self.forgotten = ForgottenKeys.of(run.job, tree)
         if run.job.token == 1:  # the first claim of a job: there is nothing to read
             self._open([])
 
     def _open(self, steps: Sequence[StoredStep]) -> None:
         assert self.run.handler is not None
-        if self.forgotten is not None:
-            steps = self.forgotten.open(steps)
         self.journal = Journal(self.tree, steps, code_of(self.run.handler.fn))
         self.loaded = True
         assert self.run.calls is not None
@@ -508,7 +504,5 @@ class Conductor:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         self.journal.begin(call)
-        if self.forgotten is not None:
-            self.forgotten.choose(call)
         if self.journal.has_numbered_left:
             refuse_under_time_limit(call, self.waits.timers)

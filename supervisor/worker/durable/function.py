@@ -84,8 +84,8 @@ class StepFunction:
     def _try(self) -> Procedure:
         """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
         call, conductor = self.call, self.steps.conductor
-        if call.key is not None and call.key != self.steps.token_of(call):
-            yield from self._change_key()
+        if call.key is not None and call.key != (key := self.steps.key_of(call)):
+            yield from self._change_key(key)
         began, finding = time.monotonic(), self.find is not None and call.in_doubt
         call.this_try = object()
         trying.set(call.this_try)
@@ -119,13 +119,9 @@ class StepFunction:
         yield from self._failed(raised, began, finding=finding)
         return None
 
-    def _change_key(self) -> Procedure:
+    def _change_key(self, key: str) -> Procedure:
         """The branch took a key for the step before it was known which stored step that is."""
         call = self.call
-        try:
-            key = self.steps.key_of(call)
-        except InvalidStep as unknown:
-            yield self.steps.conductor.stop_at(call, unknown)
         if not any(type(one) is str and one == call.key for one in self.args):
             reason = (
                 "its key was taken before its branch had found its stored steps: call job.step_key() in its function"

@@ -4,8 +4,6 @@ If the workers of a pool get other items in a later run, only their variables te
 call has a digest of these: in each function of the application that leads to it, the variables of the loops around
 it, what was taken from a queue, and the parameters that may be ids.
 
-A call after forgotten steps is looked at in the same way: are its arguments those of another item (`item_of`)?
-
 Always true: this digest only chooses among calls that could take a stored step without it too, or stops the job.
 
 Elsewhere: digests (origin.py); how they are compared (journal.py).
@@ -15,16 +13,15 @@ from __future__ import annotations
 
 import dis
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from enum import Enum
 from functools import lru_cache
 from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple
+from typing import Final
 from uuid import UUID
 
-from supervisor.model.job import Job
 from supervisor.worker.durable.branches import is_library
-from supervisor.worker.durable.origin import NO_DIGEST, bound_by, digest_of, shows_nothing
+from supervisor.worker.durable.origin import NO_DIGEST, digest_of
 
 _IDS: Final = (str, int, UUID, Enum)
 _LOOPS: Final = ("FOR_ITER", "GET_ANEXT")
@@ -34,65 +31,13 @@ _OURS: Final = ("supervisor.worker.", "supervisor.inline.", "supervisor.testing.
 
 def digest_of_item(salt: int, package: str) -> str:
     """The digest for a call that the caller is about to make. *package* is that of the handler."""
-    values = [one for frame in _frames(package) for one in _items_in(frame)]
+    values: list[object] = []
+    for frame in _frames(package):
+        code, local = frame.f_code, frame.f_locals
+        parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        values += [local[name] for name in parameters if isinstance(local.get(name), _IDS)]
+        values += [local.get(name) for name, lines in _item_variables(code) if frame.f_lineno in lines]
     return f"{NO_DIGEST}.{digest_of(salt, tuple(values)).partition('.')[0].rstrip('?')}." if values else NO_DIGEST
-
-
-class Item(NamedTuple):
-    """What the arguments of a call say about its item.
-
-    Attributes:
-        in_loop: Whether a loop of its branch leads to the call.
-        is_shown: Whether the item is among the arguments, or among the ids that the function has bound.
-        is_all: Whether they are ids of the item and constants, and nothing else.
-    """
-
-    in_loop: bool = False
-    is_shown: bool = False
-    is_all: bool = False
-
-
-def item_of(
-    args: tuple[Any, ...], function: Callable[..., Any], key: str | None, package: str, *, in_root: bool
-) -> Item:
-    """Look at a call that the caller is about to make. *key* is the step's own."""
-    frames = list(_frames(package))
-    in_loop = any(frame.f_lineno in lines for frame in frames for lines in _loops(frame.f_code))
-    items = [one for frame in frames for one in _items_in(frame)]
-    known = [key, *(one for frame in frames for one in frame.f_code.co_consts)]
-    ids, bound = [one for one in items if isinstance(one, _IDS)], bound_by(function)
-    if any(one is item for one in bound for item in items if item is not None and not isinstance(item, _IDS)):
-        return Item(in_loop)  # the digest cannot tell a change of such an item from one of a client or a counter
-
-    def is_id(value: object) -> bool:
-        return isinstance(value, _IDS) and value != key and value in ids
-
-    def telling(values: Iterable[Any]) -> list[Any]:
-        shown = [one for one in values if not isinstance(one, Job) and not shows_nothing(one)]
-        return [one for one in shown if is_id(one) or all(one is not other for other in known)]
-
-    given = telling(args)
-    values = given or telling(bound)
-    taken = in_loop and not in_root and len(values) == 1 and isinstance(values[0], _IDS)  # as by `queue.pop()`
-    return Item(in_loop, bool(given) or any(map(is_id, values)), taken or (bool(values) and all(map(is_id, values))))
-
-
-def _items_in(frame: FrameType) -> list[object]:
-    code, local = frame.f_code, frame.f_locals
-    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    values = [local[name] for name in parameters if isinstance(local.get(name), _IDS)]
-    return values + [local.get(name) for name, lines in _item_variables(code) if frame.f_lineno in lines]
-
-
-@lru_cache(1024)
-def _loops(code: CodeType) -> list[range]:
-    """The lines of each loop in *code*."""
-    steps = list(dis.get_instructions(code))
-    lines = {one.offset: (one.positions and one.positions.lineno) or 0 for one in steps}
-    back = [(lines[one.argval], lines[one.offset]) for one in steps if "BACKWARD" in one.opname]
-    return [range(first, last + 1) for first, last in back if 0 < first < last] + [
-        each for _, each in _item_variables(code)
-    ]
 
 
 def _frames(package: str) -> Iterator[FrameType]:

@@ -32,6 +32,7 @@ from supervisor.worker.durable.origin import (
     are_other_places,
     is_blank,
     is_partial,
+    item_of,
     likeness,
     tell_apart,
 )
@@ -125,7 +126,7 @@ class Journal:
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
-        for cached in ("_by_arguments", "_users"):
+        for cached in ("_by_arguments", "_first_places", "_users"):
             vars(self).pop(cached, None)
         if self._numbered is not None:
             self._numbered.rename(renames)
@@ -247,6 +248,14 @@ class Journal:
         for one in self._entries:
             found.setdefault(_arguments(one.name, one.origin.digest), []).append(one)
         return found
+
+    def is_first_for_item(self, call: Call, item: str) -> bool:
+        """Whether no other step of the family of *call* was for *item* before it."""
+        return self._first_places.setdefault((call.family, item), call.stored.place) == call.stored.place
+
+    @cached_property
+    def _first_places(self) -> dict[tuple[str, str], int]:
+        return {(one.name, item_of(one.origin.digest)): one.step.place for one in reversed(self._entries)}
 
     @cached_property
     def _users(self) -> Counter[str]:

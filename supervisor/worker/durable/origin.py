@@ -51,24 +51,21 @@ class Origin(NamedTuple):
             the block of a transaction as the third.
         code: A digest of the handler's code at that time (code_digest.py).
         branch: The name of the branch. That of the handler itself is empty.
-        key: Which key it has got, if the job had forgotten steps before (forgotten.py).
     """
 
     turn: int
     digest: str
     code: str
     branch: str
-    key: str = ""
 
     def __str__(self) -> str:
-        return f"{self.turn} {self.digest} {self.code}{self.key and '='}{self.key} {self.branch}"
+        return f"{self.turn} {self.digest} {self.code} {self.branch}"
 
     @classmethod
     def read(cls, text: str) -> Origin:
         """Read what `str` has written."""
         turn, digest, code, branch = text.split(" ", 3)
-        code, _, key = code.partition("=")
-        return cls(int(turn), digest, code, branch, key)
+        return cls(int(turn), digest, code, branch)
 
 
 def digest_of(
@@ -86,7 +83,7 @@ def digest_of(
         first = _part(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
     if function is None or (type(function) is FunctionType and not (function.__closure__ or function.__defaults__)):
         return f"{first}.."
-    bound = bound_by(function)
+    bound = _bound(function)
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
     return ".".join([first, *(_part(salt, _Writer().write(each) if each else "", key) for each in both)])
 
@@ -117,15 +114,14 @@ def is_blank(digest: str) -> bool:
     return digest.startswith(NO_DIGEST) or not digest.strip(".")
 
 
+def item_of(digest: str) -> str:
+    """The part of *digest* that says best which item a step is for, as `step_undone` in SQL reads it."""
+    return digest.removeprefix(".").partition(".")[0]
+
+
 def is_partial(digest: str) -> bool:
     """Whether calls with this digest may still have different arguments."""
     return _PARTLY in digest
-
-
-def shows_nothing(value: object) -> bool:
-    """Whether *value* adds only its class to a digest, as many a client does."""
-    writer = _Writer()
-    return writer.write(value) == f"{type(value).__name__}{{}}" and writer.partly
 
 
 def tell_apart(one: str, other: str) -> bool:
@@ -153,10 +149,10 @@ def hash_of(text: str) -> str:
     return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=6).hexdigest()
 
 
-def bound_by(function: Callable[..., Any]) -> list[Any]:
+def _bound(function: Callable[..., Any]) -> list[Any]:
     """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
     if isinstance(function, partial):
-        return [*function.args, *function.keywords.values(), *bound_by(function.func)]
+        return [*function.args, *function.keywords.values(), *_bound(function.func)]
     if isinstance(function, MethodType):
         return [function.__self__]
     if not isinstance(function, FunctionType):

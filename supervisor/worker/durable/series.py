@@ -89,7 +89,7 @@ class WorkerSeries:
         return self._name_of(call)
 
     def _name_of(self, call: Call) -> StepName:
-        return StepName(call.label, call.stored.number, self._steps.token_of(call))
+        return StepName(call.label, call.stored.number, self._steps.key_of(call))
 
     @property
     def catches_up(self) -> bool:

@@ -39,6 +39,7 @@ from supervisor.model.steps import (
     Afresh,
     Signal,
     Waiting,
+    forgotten_uses,
     inside_step,
     round_of,
     undone_by,
@@ -49,11 +50,10 @@ from supervisor.worker.durable import children, stored_errors, undoing
 from supervisor.worker.durable.branches import STRANGER, Branch, Tree, here, running
 from supervisor.worker.durable.call import BRANCH_END, TIMER, Call, Procedure, label_of
 from supervisor.worker.durable.conductor import Conductor
-from supervisor.worker.durable.forgotten import Seat
 from supervisor.worker.durable.forms import ANYTHING, form_of
 from supervisor.worker.durable.function import Invocation, StepFunction
-from supervisor.worker.durable.items import Item, digest_of_item, item_of
-from supervisor.worker.durable.origin import NO_DIGEST, digest_of, digest_of_jobs
+from supervisor.worker.durable.items import digest_of_item
+from supervisor.worker.durable.origin import Origin, digest_of, digest_of_jobs, item_of
 from supervisor.worker.durable.series import WorkerSeries, asking
 from supervisor.worker.durable.streams import StreamPart
 from supervisor.worker.durable.transaction import WorkerStepTransaction
@@ -122,8 +122,7 @@ class WorkerSteps:
             self.refuse(name, str(error))
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, "step", args, function)
-        if find is not None or (self.run.handler is not None and self.run.handler.when_dead is not None):
-            call.announced = True
+        call.announced = find is not None or (self.run.handler is not None and self.run.handler.when_dead is not None)
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
@@ -256,24 +255,27 @@ class WorkerSteps:
             self.refuse("step_key", "outside of a step, give the name of the step that comes next")
         branch = inside.branch if isinstance(inside, Call) else self._branch()
         turn = branch.lineage.uses.get(self._tree.family_of(name), 0) + 1
-        place, forgotten = (branch.lineage.name, turn), self.conductor.forgotten
-        key = self._key(name, Seat(*place) if forgotten is None else forgotten.expected(name, *place))
+        key = self._key(name, branch.lineage.name, turn)
         branch.keys = {**(branch.keys or {}), name: key}
         return key
 
     def key_of(self, call: Call) -> str:
-        """The key of *call*, which has its stored step. Raises InvalidStep if it is unknown."""
-        if (seat := Seat.of(call.stored)) is None:
-            assert self.conductor.forgotten is not None
-            self.refuse(call.label, self.conductor.forgotten.why_undecided(call.label))
-        return self._key(call.name, seat)
+        """The key of *call*, which has its stored step."""
+        step = call.stored
+        if step.origin is None:
+            return self._key(call.name, "", step.number)
+        origin = Origin.read(step.origin)
+        for name in self._names_of(call.name) if self._undone else ():
+            # A pool may hand out its items anew. A forgotten one takes its key along, and no other one gets that key.
+            uses, item = forgotten_uses(self._undone, name), item_of(origin.digest)
+            if item in uses and self.conductor.journal.is_first_for_item(call, item):
+                turn, _, branch = uses[item].partition(" ")
+                return self._key(call.name, branch, int(turn))
+            if f"{origin.turn} {origin.branch}" in uses.values():
+                return self._key(call.name, origin.branch, origin.turn, f"for {item} ")
+        return self._key(call.name, origin.branch, origin.turn)
 
-    def token_of(self, call: Call) -> str:
-        """The key of *call*, or if that is unknown a text that no other step has."""
-        return self._key(call.name, Seat.of(call.stored) or Seat("", call.stored.number, -1))
-
-    def _key(self, name: str, seat: Seat) -> str:
-        branch, turn, after = seat
+    def _key(self, name: str, branch: str, turn: int, apart: str = "") -> str:
         job = self.run.job
         round_ = round_of(job.headers)
         where = f"round {round_}{branch} " if round_ or branch else ""
@@ -281,9 +283,7 @@ class WorkerSteps:
         undone = [undone_by(self._undone, one, branch, turn) for one in names]
         if follow_ups := [str(one) for one in undone if one is not None]:
             where += f"undone by {' '.join(follow_ups)} "
-        if after:
-            where += f"after {after} "
-        return str(uuid5(_KEYS, f"{where}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
 
     @cached_property
     def _undone(self) -> dict[str, Any]:
@@ -409,12 +409,6 @@ class WorkerSteps:
             call.digest, call.key = digest_of(self.run.job.id, args, function, key), key
         elif series is None and kind != "jobs":
             call.digest = digest_of_item(self.run.job.id, self._tree.package)
-        if self.conductor.forgotten is not None:
-            call.announced, call.key = True, key
-            if function is not None and series is None:
-                call.item = item_of(args, function, key, self._tree.package, in_root=branch is self._tree.root)
-            elif series is None:
-                call.item = Item(in_loop=call.digest != NO_DIGEST, is_shown=True)
         return call
 
     def _check_place(self, name: str) -> None:

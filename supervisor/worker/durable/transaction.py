@@ -29,7 +29,7 @@ from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 from supervisor.worker.durable import stored_errors
 from supervisor.worker.durable.block_limit import BlockLimit
-from supervisor.worker.durable.call import Call, Procedure, Unsure
+from supervisor.worker.durable.call import Call, Procedure
 from supervisor.worker.durable.forms import ANYTHING
 from supervisor.worker.durable.origin import NO_DIGEST
 from supervisor.worker.durable.skipped_block import JUMP, BlockWatch, digest_of_block
@@ -144,9 +144,6 @@ class WorkerStepTransaction(HandlerTransaction):
             for name in stored_errors.changed_before(call.stored.value):
                 self._refuse_change(name)
             raise steps.error_of(call)
-        if not call.delivered and call.key is not None and call.key != steps.token_of(call):
-            reason = "its key was taken before it was known which forgotten step it repeats: take it in the block"
-            yield steps.conductor.stop_at(call, Unsure(call.stored, reason))
         handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
         try:
             self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)

@@ -53,11 +53,7 @@ begin
               from {schema}.step s
              where s.job_id = p_id and s.kind <> 'branch' and (not p_to_answer or {schema}.answerable(s))) x;
     select string_agg(u.name, ', ' order by u.name) into v_undone
-      from (select e.key as name
-              from {schema}.dead_letter d, jsonb_each(nullif(d.headers -> {forgotten_header} -> 'steps', 'null')) e
-             where d.id = p_id and e.value @? '$.*[1] ? (@ == "undone")'
-             union
-            select jsonb_object_keys(d.headers -> {undone_header}) from {schema}.dead_letter d
+      from (select jsonb_object_keys(d.headers -> {undone_header}) as name from {schema}.dead_letter d
              where d.id = p_id and jsonb_typeof(d.headers -> {undone_header}) = 'object' limit 10) u;
     raise exception 'job % has no step %', p_id,
           case when v_some is null then case when p_to_answer then 'in doubt: retry it instead'
@@ -121,56 +117,7 @@ language plpgsql as $fn$
 declare
     v_place integer := case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place end;
 begin
-    perform {schema}.remember_keys(p_id, v_place, v_place, null, null);
     perform {schema}.forget_from(p_id, v_place, v_place);
-end
-$fn$;
-
--- remember_keys: note in the header of a job whose keys the steps had that forget_from is about to forget. Internal; the
--- caller has locked the job. worker/durable/forgotten.py reads it.
---
--- Params   p_place, p_after: as in forget_from. p_undone, p_origin: the name and origin of a step that was undone, or null.
--- Header   count: how often this was done. steps: for each name and key, the latest step that had it: the count then, a
---          digest of its value or 'undone', and its turn, digest and branch. If they are too many, steps is null for good.
-create or replace function {schema}.remember_keys(p_id bigint, p_place integer, p_after integer, p_undone text, p_origin text)
-returns void
-language plpgsql as $fn$
-declare
-    v_header jsonb := coalesce((select d.headers from {schema}.dead_letter d where d.id = p_id),
-                               (select j.headers from {schema}.job j where j.id = p_id)) -> {forgotten_header};
-    v_count  integer := coalesce((v_header ->> 'count')::integer, 0) + 1;
-    v_steps  jsonb;
-    v_size   bigint;
-begin
-    with noted (name, origin, outcome) as (
-        select s.name, coalesce(s.origin, s.number || '   '),  -- release 0.2.0 has stored no digest
-               case when s.state <> 'done' then '' else
-                    left(encode(sha256(convert_to(p_id || ' ' || coalesce(s.value::text, 'null'), 'UTF8')), 'hex'), 8) end
-          from {schema}.step s
-         where s.job_id = p_id and s.kind not in ('branch', 'sleep')
-           and (s.place = p_place or s.place > p_after or split_part(s.origin, ' ', 3) like '%=%')
-         union all
-        select p_undone, p_origin, 'undone' where p_origin is not null),
-    uses (name, seat, use) as (
-        select n.name collate "C",
-               coalesce(convert_from(decode(o.parts[3], 'hex'), 'UTF8'), o.parts[1] || '/0 ' || o.parts[4]) collate "C",
-               jsonb_build_array(v_count, n.outcome, o.parts[1]::integer, o.parts[2], o.parts[4])
-          from noted n, regexp_match(n.origin, '^([1-9][0-9]*) ([^ ]*) [^ =]*(?:=([0-9a-f]+)(?:![0-9]+)?)? (.*)$') as o (parts)
-         where o.parts is not null
-         union all
-        select e.key, u.key, u.value from jsonb_each(nullif(v_header -> 'steps', 'null')) e, jsonb_each(e.value) u),
-    latest as (
-        select distinct on (u.name, u.seat) u.* from uses u
-         order by u.name, u.seat, u.use ->> 1 = 'undone' desc, u.use -> 0 desc)
-    select jsonb_object_agg(x.name, x.uses), sum(x.size) into v_steps, v_size
-      from (select l.name, jsonb_object_agg(l.seat, l.use) as uses, count(*) as size from latest l group by l.name) x;
-    if v_size is null and v_header is null then
-        return;
-    end if;
-    v_header := jsonb_build_object({forgotten_header}, jsonb_build_object(
-        'count', v_count, 'steps', case when v_size <= {max_forgotten} and v_header -> 'steps' is distinct from 'null' then v_steps end));
-    update {schema}.dead_letter d set headers = d.headers || v_header where d.id = p_id;
-    update {schema}.job j set headers = j.headers || v_header where j.id = p_id;
 end
 $fn$;
 

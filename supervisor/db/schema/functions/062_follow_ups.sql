@@ -140,9 +140,12 @@ $fn$;
 -- The job forgets that step, and each one that began after the handler had its outcome: only these can depend on it. So
 -- a retry runs them again. It is not stored when a step was cancelled, nor when release 0.2.0 saw one, so there its start
 -- counts.
--- Keys     The step gets a new key, because a provider would answer the old one with what was undone. Its origin says which
---          key it had. If it was forgotten with an earlier one, the follow-up's payload has that. Only if it is unknown do
---          all steps of its name get new keys.
+-- Keys     The step gets a new key, because a provider would answer the old one with what was undone. All others keep
+--          theirs, so the header names the step as its key does: by its turn and its branch (`undone_by` in
+--          model/steps.py). If it was forgotten with an earlier one, the follow-up's payload has these. Only if they are
+--          unknown do all steps of its name get new keys.
+-- Items    A pool may give a forgotten step of that name to another branch next time. So if its arguments tell it from
+--          the others, the header keeps their digest with its turn and its branch.
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
@@ -150,8 +153,13 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
     v_headers jsonb;
     v_origin  jsonb;
+    v_use     text;
+    v_undone  jsonb;
+    v_items   jsonb;
+    v_parts   text[];
     v_place   integer;
     v_after   integer;
+    v_form    constant text := '^([1-9][0-9]*) [.]?([^ .]*)[^ ]* [^ ]* (.*)$';  -- of an origin: turn, item, branch
 begin
     for attempt in 1..3 loop  -- a retry or a cancel may move the row meanwhile
         select d.headers into v_headers from {schema}.dead_letter d where d.id = p_id for update;
@@ -170,13 +178,24 @@ begin
            from {schema}.job f, jsonb_each(f.payload) e where f.id = p_follow_up and e.value -> 'id' = to_jsonb(p_id) limit 1));
     select s.place, case when s.origin is null or s.seen = 0 then s.place else s.seen end into v_place, v_after
       from {schema}.step s where (s.job_id, s.name, s.number) = (p_id, p_name, p_number);
-    if v_origin is null then
-        v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, p_follow_up));
-        update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
-        update {schema}.job j set headers = v_headers where j.id = p_id;
-    else  -- JSON's null: a step of release 0.2.0
-        perform {schema}.remember_keys(p_id, v_place, v_after, p_name, coalesce(v_origin #>> '{}', p_number || '   '));
+    v_parts := regexp_match(v_origin #>> '{}', v_form);
+    v_use := case when v_origin = 'null' then p_number || ' ' else v_parts[1] || ' ' || v_parts[3] end;  -- 'null': of release 0.2.0
+    v_undone := v_headers -> {undone_header} -> p_name;
+    v_undone := case jsonb_typeof(v_undone) when 'object' then v_undone when 'number' then jsonb_build_object('all', v_undone) else '{}' end;
+    v_items := coalesce(v_undone -> 'items', '{}');
+    if exists (select from {schema}.step s where s.job_id = p_id and s.name = p_name and s.place > v_after) then
+        select coalesce(jsonb_object_agg(x.item, x.use), '{}') || v_items into v_items
+          from (select o.parts[2] as item, min(o.parts[1] || ' ' || o.parts[3]) as use
+                  from {schema}.step s, regexp_match(s.origin, v_form) as o (parts)
+                 where s.job_id = p_id and s.name = p_name and o.parts[2] ~ '^[^-?][^?]*$'
+                 group by 1 having count(*) = 1 and bool_and(s.place > v_after and o.parts[3] <> '')) x
+         where x.use not in (select e.value from jsonb_each_text(v_items) e);
     end if;
+    v_undone := case when v_use is null then to_jsonb(p_follow_up)
+                     else v_undone || jsonb_build_object(v_use, p_follow_up, coalesce(v_items ->> v_parts[2], v_use), p_follow_up, 'items', v_items) end;
+    v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, v_undone));
+    update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
+    update {schema}.job j set headers = v_headers where j.id = p_id;
     perform {schema}.forget_from(p_id, v_place, v_after) where v_place is not null;
     return true;
 end
