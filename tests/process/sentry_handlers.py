@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import threading
 from typing import Any
 
 import sentry_sdk
@@ -94,3 +95,21 @@ async def producer(job: Job) -> None:
 @handler("y.late", timeout=0.1, backoff=lambda attempt: 600)
 async def late() -> None:
     await asyncio.sleep(60)
+
+
+@handler("y.threads", result_for=60)
+def with_threads(job: Job) -> list[str]:
+    ran: list[str] = []
+
+    class Own(threading.Thread):
+        def run(self) -> None:
+            ran.append("subclass")
+
+    for thread in (
+        threading.Thread(target=ran.append, args=["target"]),
+        Own(),
+        threading.Thread(target=lambda: job.step("note", ran.append, "step")),
+    ):
+        thread.start()
+        thread.join()
+    return ran

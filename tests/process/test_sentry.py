@@ -104,3 +104,9 @@ def test_each_run_is_a_span_in_the_trace_of_its_producer_or_in_its_own(
         assert {span["name"]: span["status"] == "ok" for span in children} == {"y.async": False, "y.plain": True}
     told = [json.loads(line) for line in events.read_text().splitlines()]
     assert sorted(event["contexts"]["trace"]["trace_id"] for event in told) == sorted(traces)
+
+
+def test_the_threads_of_a_handler_run(db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
+    service(processes=1, handlers="tests.process.sentry_handlers", env={"SENTRY_EVENTS": str(tmp_path / "events")})
+    enqueue(db, "y.threads")
+    db.wait_for(f"select max(value::text)::jsonb from {db.schema}.result", ["target", "subclass", "step"])

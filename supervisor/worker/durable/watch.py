@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
-from types import FrameType, coroutine
+from types import FrameType, MethodType, coroutine
 from typing import Any, Final, TypeVar
 
 from supervisor.adapters.operation import drive_async
@@ -308,7 +308,8 @@ def _watch_threads() -> None:
         target, args = getattr(thread, "_target", None), getattr(thread, "_args", ())
         branch = parent.tree.spawn(parent, target, args, own=True)
         branch.function = thread.run if target is None else partial(target, *args)
-        thread.run = partial(_thread_runs, branch, thread, thread.run)  # type: ignore[method-assign]
+        # It stays a bound method: other wrappers of `start`, such as Sentry's, call its `__func__` with the thread.
+        thread.run = MethodType(partial(_thread_runs, branch, thread.run), thread)  # type: ignore[method-assign]
         try:
             return start(thread)
         except BaseException:
@@ -367,7 +368,7 @@ def _work_ended(branch: Branch, future: Future[Any]) -> None:
     branch.tree.ended(branch)
 
 
-def _thread_runs(branch: Branch, thread: threading.Thread, run: Callable[[], None]) -> None:
+def _thread_runs(branch: Branch, run: Callable[[], None], thread: threading.Thread) -> None:
     try:
         _in_thread(branch, run)
     except (Waiting, asyncio.CancelledError):
