@@ -30,12 +30,12 @@ from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.durable.store import Store
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.step_store import Store
 from supervisor.worker.transactions import Transactions
 
 WORKER: Final = ("claim", "take", "run", "task", "ack", "count")

@@ -9,7 +9,7 @@ no later run would make them again.
 
 Always true: a step that was refused fails, even if its function catches the error. It may read, and write elsewhere.
 
-Elsewhere: which statements write (writes.py); calling the function (worker/durable/function.py).
+Elsewhere: which statements write (writes.py); calling the function (durable/calls/step.py).
 """
 
 from __future__ import annotations

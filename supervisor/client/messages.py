@@ -7,8 +7,8 @@ In the handler, `await job.receive("reply")` returns the value.
 Always true: the message counts when the caller's transaction commits, and not otherwise. The messages that one sender
 sends for a topic, one after the other, are received in that order.
 
-Elsewhere: the same for SQL (db/schema/functions/057_steps_messages.sql); receiving (worker/durable/waits.py); the page
-for users (docs/messages.md).
+Elsewhere: the same for SQL (db/schema/functions/057_steps_messages.sql); receiving (durable/branches/waits.py); the
+page for users (docs/messages.md).
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     OneRun         `run`: steps are kept until the run ends, and what a job waits for never comes
     OnConnection   `drain`: steps are rows, written on the caller's connection by the service's functions
 
-Always true: worker/durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
+Always true: durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
 stays stored if its run fails later, as in the service, where each step is committed.
 
 Elsewhere: running the handler (perform.py); how a transaction ends (savepoints.py); the statements
@@ -31,9 +31,9 @@ from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
-from supervisor.worker.durable import children_store
-from supervisor.worker.durable.store import finish_on
+from supervisor.worker import gather_store
 from supervisor.worker.job_services import Offers
+from supervisor.worker.step_store import finish_on
 from supervisor.worker.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -200,13 +200,13 @@ class OnConnection(InTest):
 
     async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
-        operation = children_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
+        operation = gather_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
         if not await self._kept(operation):
             raise LeaseLost(run.job.id)
 
     async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
-        return await self._kept(children_store.ends(self.schema, run, name, number, ids))
+        return await self._kept(gather_store.ends(self.schema, run, name, number, ids))
 
     async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""

@@ -9,7 +9,7 @@ an annotation, the type of the value itself decides how it is written, as in pyd
 plain JSON.
 
 Elsewhere: the option (handler.py); when a result is stored (worker/result_writer.py); reading it (client/results.py);
-the steps of a job (worker/durable/).
+the steps of a job (durable/).
 """
 
 from __future__ import annotations

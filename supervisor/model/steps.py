@@ -1,6 +1,6 @@
 """Names and limits of the steps of a durable job.
 
-Elsewhere: what a handler can call (job.py); how steps run (worker/durable/).
+Elsewhere: what a handler can call (job.py); how steps run (durable/).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What a handler writes to a stream, and what readers get.
 
-Elsewhere: writing (worker/durable/streams.py); reading (client/streams.py); the page for users (docs/streams.md).
+Elsewhere: writing (durable/calls/stream.py); reading (client/streams.py); the page for users (docs/streams.md).
 """
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ from functools import cache
 from types import FunctionType
 from typing import Any, Final
 
+from supervisor.durable.branches.tree import is_library
 from supervisor.preflight.findings import Misfit
-from supervisor.worker.durable.branches import is_library
 
 _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))
 

@@ -1,6 +1,6 @@
 """Runs a handler through the stored steps of one job, and says whether it would go on as it should.
 
-The engine of the workers does the matching (worker/durable/). Its store here reads the given steps and writes nothing.
+The engine of the workers does the matching (durable/). Its store here reads the given steps and writes nothing.
 It says that it drains, so no function of a step is called, and it ends the run at the first wait.
 
 Always true: only the code between the steps runs, with its start hooks and middleware. Error hooks are not called.
@@ -13,6 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+from supervisor.durable.branches.tree import lineages_of
+from supervisor.durable.journal.call import CANCELLED, TIMER, Call
+from supervisor.durable.journal.origin import FORGOTTEN, Origin
 from supervisor.errors import CannotDecrypt, InvalidStep
 from supervisor.inline.job_services import OneRun, without_database
 from supervisor.inline.perform import Performance
@@ -21,17 +24,14 @@ from supervisor.model.steps import Waiting, is_wait
 from supervisor.preflight.findings import Misfit
 from supervisor.rehearsal.outside_calls import speaks_of_refusal
 from supervisor.runtime.causes import with_causes
-from supervisor.worker.durable.branches import lineages_of
-from supervisor.worker.durable.call import CANCELLED, TIMER, Call
-from supervisor.worker.durable.origin import FORGOTTEN, Origin
 
 if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
+    from supervisor.durable.branches.conductor import Conductor
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.durable.conductor import Conductor
     from supervisor.worker.run import Run
 
 MOST_S: Final = 30.0

@@ -16,12 +16,12 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from supervisor.durable.journal.call import CANCELLED
 from supervisor.inline.due_jobs import Runs
 from supervisor.inline.job_services import OnConnection, on_connection
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import current_step
 from supervisor.model.transitions import JobEvent
-from supervisor.worker.durable.call import CANCELLED
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter

@@ -29,6 +29,7 @@ from functools import partial
 from typing import Any, Final
 
 from supervisor.client.inheriting import parent_headers
+from supervisor.durable.values.stand_ins import NotKept, probing
 from supervisor.errors import LeaseLost
 from supervisor.model import job as context
 from supervisor.model.claims import ClaimedJob
@@ -40,7 +41,6 @@ from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.durable.stand_ins import NotKept, probing
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.job_services import Offers, WorkerRunServices

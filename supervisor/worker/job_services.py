@@ -6,16 +6,16 @@ Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from supervisor.durable.calls.step import is_out_of_time
+from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.durable.root import Root
 from supervisor.model.handler import Handler
 from supervisor.model.job import Lend
-from supervisor.worker.durable.function import is_out_of_time
-from supervisor.worker.durable.root import Root
-from supervisor.worker.durable.steps import WorkerSteps
-from supervisor.worker.durable.store import Store
 from supervisor.worker.frameworks import atomic_blocks
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
 from supervisor.worker.step_limits import StepLimits
+from supervisor.worker.step_store import Store
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
 

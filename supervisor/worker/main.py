@@ -63,7 +63,6 @@ from supervisor.wire.messages import (
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
-from supervisor.worker.durable.store import StepStore
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.job_services import Offers
@@ -79,6 +78,7 @@ from supervisor.worker.session import Session
 from supervisor.worker.stack_answers import answer_questions
 from supervisor.worker.start_hooks import StartHooks
 from supervisor.worker.step_limits import StepLimits
+from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.transactions import Transactions
 

@@ -21,13 +21,13 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries.needs import Evidence
 from supervisor.db.schema.constants import NEED_HEADER
+from supervisor.durable.sites import BETWEEN_STEPS
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
-from supervisor.worker.step_calls import BETWEEN_STEPS
 
 _AGAIN_S: Final = 1.0
 _WATCHED_S: Final = 0.5

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
+from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
@@ -37,10 +38,9 @@ from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.stacks import last_stack
-from supervisor.worker.step_calls import StepCalls
 
 if TYPE_CHECKING:
-    from supervisor.worker.durable.root import Root
+    from supervisor.durable.root import Root
     from supervisor.worker.leftovers.programs import Programs
 
 RunKey: TypeAlias = tuple[int, int]

@@ -23,11 +23,11 @@ from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.durable.branches.tree import running
+from supervisor.durable.inferred.branch_states import coroutine_frames, current_frames
 from supervisor.model.stacks import Position, Stack, for_error, gathered
 from supervisor.runtime import log
 from supervisor.wire.stack_marks import mark_of
-from supervisor.worker.durable.branches import running
-from supervisor.worker.durable.rest import coroutine_frames, current_frames
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run

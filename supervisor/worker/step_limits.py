@@ -1,6 +1,6 @@
 """The time limits of the steps that run in a worker.
 
-    the limit passes --> an async function is cancelled; a plain one sees `job.cancelled` (durable/function.py)
+    the limit passes --> an async function is cancelled; a plain one sees `job.cancelled` (durable/calls/step.py)
     kill_after later --> the function still runs: the parent kills the worker, as after the job's own timeout
 
 Always true: the scoreboard has the earliest of a run's limits, so a function that blocks the event loop is ended too.

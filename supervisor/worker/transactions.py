@@ -7,7 +7,7 @@
 Always true: if the run no longer holds its job, the last statement says so, and everything is rolled back (LeaseLost).
 Waiting for a connection or a statement in here ends at the run's deadline, so the process need not be killed.
 
-Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/transaction.py).
+Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/transaction.py).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from supervisor.model.steps import inside_step
 from supervisor.worker.run import Run
 
 if TYPE_CHECKING:
-    from supervisor.worker.durable.steps import WorkerSteps
+    from supervisor.durable.calls.steps import WorkerSteps
 
 
 class Connections(Protocol):

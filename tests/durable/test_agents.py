@@ -22,9 +22,9 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 
 from supervisor import Job, handler, result_of, retry_jobs, signal
+from supervisor.durable.inferred.busy_branches import Patience
 from supervisor.pydantic_ai import JobDurability, steps_of
 from supervisor.testing import drain, survives
-from supervisor.worker.durable.patience import Patience
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import agent_shop as shops
 from tests.durable.agent_shop import Shop, answer_for, calls_for, parts

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from supervisor.worker.durable.block_exits import has_jumped
+from supervisor.durable.inferred.block_exits import has_jumped
 
 BODIES = {
     "plain": "use()",

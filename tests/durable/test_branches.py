@@ -11,9 +11,9 @@ import anyio
 import pytest
 
 from supervisor import Backoff, Cancel, Job, handler
+from supervisor.durable.branches import tree
+from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.testing import run_async
-from supervisor.worker.durable import branches
-from supervisor.worker.durable.rest import BranchStates
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 from tests.support.waiting import wait_until
@@ -383,7 +383,7 @@ def test_a_branch_that_waits_for_a_lock_of_others_keeps_the_job(stage):
 
 
 def test_a_heartbeat_does_not_keep_the_job_for_ever(stage, monkeypatch):
-    monkeypatch.setattr("supervisor.worker.durable.patience.SHORT_S", 0.1)
+    monkeypatch.setattr("supervisor.durable.inferred.busy_branches.SHORT_S", 0.1)
 
     async def order(job: Job):
         async def beat():
@@ -586,7 +586,7 @@ def test_a_thread_that_starts_another_one_is_not_interrupted(stage, monkeypatch)
     """Python 3.11 may give its error to the new thread, and then the work of that one never ends."""
 
     def order(job: Job):
-        branch = branches.running[threading.get_ident()]
+        branch = tree.running[threading.get_ident()]
 
         def look(thread, begin=threading.Thread._bootstrap_inner):
             try:

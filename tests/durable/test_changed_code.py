@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from supervisor import Job
-from supervisor.worker.durable.code_digest import code_of
+from supervisor.durable.inferred.code_digest import code_of
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 

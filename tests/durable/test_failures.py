@@ -457,8 +457,8 @@ def test_a_restart_with_wrong_arguments_is_refused(stage):
 
 
 def test_a_job_has_a_limit_of_steps(stage, monkeypatch):
-    monkeypatch.setattr("supervisor.worker.durable.conductor.WARN_STEPS", 2)
-    monkeypatch.setattr("supervisor.worker.durable.conductor.MAX_STEPS", 5)
+    monkeypatch.setattr("supervisor.durable.branches.conductor.WARN_STEPS", 2)
+    monkeypatch.setattr("supervisor.durable.branches.conductor.MAX_STEPS", 5)
 
     async def endless(job: Job):
         while True:

@@ -14,11 +14,11 @@ from supervisor.db.connections.link import Link
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.durable.store import StepStore
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.step_store import StepStore
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode, from_text
 from supervisor.model.backoff import Backoff
 from supervisor.model.needs import says_away
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
-from supervisor.worker.durable.stored_errors import MAX_BYTES, decode, encode, from_text
 from tests.durable import sample_errors as samples
 from tests.durable.sample_errors import SAMPLES, SECRET, Declined, Order, caught, having
 

@@ -322,7 +322,7 @@ async def without_a_name(job: Job) -> None:
     ],
 )
 def test_what_cannot_be_written_ends_the_job_and_shows_nothing(stage, monkeypatch, run, said):
-    monkeypatch.setattr("supervisor.worker.durable.streams.MAX_TRY_BYTES", 1000)
+    monkeypatch.setattr("supervisor.durable.calls.stream.MAX_TRY_BYTES", 1000)
     assert said in stage.play(run).error("step")
     assert text(stage) == ""
 

@@ -19,13 +19,13 @@ from supervisor.model.handler import registry
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_loop import ClaimLoop
-from supervisor.worker.durable.store import StepStore
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.step_store import StepStore
 from supervisor.worker.transactions import Transactions
 
 

@@ -6,8 +6,8 @@ import sys
 # Each look meets garbage whose finalizer lets a thread begin, and frames that have no object yet.
 LOOKS = """
 import gc, threading, time
-from supervisor.worker.durable.branches import Tree
-from supervisor.worker.durable.rest import BranchStates
+from supervisor.durable.branches.tree import Tree
+from supervisor.durable.inferred.branch_states import BranchStates
 
 class Garbage:
     def __init__(self):

@@ -1,0 +1,1 @@
+"""Which branch runs, which one rests, and how a run ends."""

@@ -1,0 +1,124 @@
+"""Ends the branches of a run that is halted.
+
+Tasks are cancelled, all at once, so that none of them sees the end of another one as a value. A thread gets Waiting:
+from the step or the wait that it is in, from its next one, or where it waits for another thread at a queue, an event or
+a future. A thread that does anything else is not interrupted.
+
+Always true: a branch that catches this and asks for another step is ended again, and so are those that wait for it.
+
+Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
+"""
+
+from __future__ import annotations
+
+import ctypes
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.durable.branches.tree import upwards
+from supervisor.durable.inferred.branch_states import BranchStates
+from supervisor.errors import InvalidStep
+from supervisor.model.outcome import InDoubt
+from supervisor.model.steps import Waiting
+
+if TYPE_CHECKING:
+    from supervisor.durable.branches.tree import Branch, Tree
+    from supervisor.worker.run import Run
+
+_CLEANS_UP_S: Final = 1.0
+
+
+class Unwinding:
+    """Ends the branches of one run."""
+
+    def __init__(self, run: Run, tree: Tree) -> None:
+        self._run = run
+        self._tree = tree
+        self._late: list[Branch] = []
+        self._freed: dict[Branch, float] = {}
+        self.begun = False
+        self.root_cancels = 0
+        """How often it has cancelled the handler's own task."""
+
+    def waits(self, branch: Branch) -> None:
+        """Note that *branch* waits in a call."""
+        if self.begun:
+            self._late.append(branch)
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether there is anything for `cancel_all`."""
+        return not self.begun or bool(self._late)
+
+    def cancel_all(self, why: BaseException) -> None:
+        """End the branches. *why* is what the run ends with."""
+        tree, first = self._tree, not self.begun
+        chosen = [tree.root, *list(tree.others)] if first else [one for late in self._late for one in upwards(late)]
+        self.begun, self._late = True, []
+        stopped = self._run.stop_reason is not None
+        # When a run is stopped, its task is cancelled already. A second time would cut its cleaning up short.
+        spared = {one for one in chosen if first and stopped and one.task and one.task.cancelling() and not one.call}
+        self.let_pass(one for one in chosen if not one.belongs)
+        self.free_threads()  # first, so that none of them sees the end of another one
+        for branch in dict.fromkeys(chosen):
+            if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):
+                continue
+            future = None if branch.call is None else branch.call.future
+            waits = future is not None and not future.done()
+            alone = branch is tree.root and tree.alone
+            if future is not None and waits and (branch.task is None or (alone and not stopped)):
+                branch.call = None
+                future.set_exception(_raised(why, alone=alone, first=first or tree.over))
+            elif branch.task is not None:
+                self.root_cancels += branch.task.cancel() and branch is tree.root
+
+    def let_pass(self, branches: Iterable[Branch]) -> None:
+        """Let those of *branches* go on that wait for their turn to end, or to pass a lock."""
+        for branch in list(branches):
+            call = branch.call
+            if call is not None and call.kind == "branch" and call.future is not None and not call.future.done():
+                call.future.set_result(call)
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether threads are left that it may have to end."""
+        return bool(self._threads())
+
+    def _threads(self) -> list[Branch]:
+        root = self._tree.root
+        alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
+        # The handler may wait for any of its threads, in a `finally`.
+        had_others = bool(self._tree.others or self._freed)
+        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others else []
+
+    def free_threads(self) -> None:
+        """End the threads that wait for others without a time limit: those others are being ended."""
+        states, threads, now = BranchStates(self._tree), self._threads(), time.monotonic()
+        for branch in threads:
+            if (found := states.condition_of(branch)) is None:
+                continue
+            # Afterwards it may be cleaning up. It is ended again only if no thread is left that could let it go on.
+            again = now > self._freed.get(branch, now) + _CLEANS_UP_S and all(map(states.rests, threads))
+            if (again or branch not in self._freed) and _interrupt(branch.thread or 0, *found):
+                self._freed[branch] = now
+
+
+def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
+    """Raise Waiting in *thread*, in `Condition.wait`. That restores its lock after any error, as after Ctrl-C."""
+    if not condition.acquire(blocking=False):
+        return False
+    try:  # nobody can wake the thread meanwhile, so the error comes at just that place
+        if waiter not in condition._waiters:
+            return False
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Waiting))
+        condition._waiters.remove(waiter)
+        waiter.release()
+        return True
+    finally:
+        condition.release()
+
+
+def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:
+    """What a call raises. Only a handler without branches gets the error itself, and only if that is about its step."""
+    return why if alone and first and isinstance(why, InvalidStep | InDoubt) else Waiting()

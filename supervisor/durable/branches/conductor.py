@@ -1,0 +1,508 @@
+"""Decides what happens next in a run. Branches ask, and wait until it is their turn.
+
+    asked --an earlier run has seen its outcome--> due --its turn--> delivered
+          --else, once the run has caught up--> running or waiting --> ended --stored--> delivered
+
+One task does all this, one thing at a time, and lets the branches settle after each delivery. So they see the same
+events in the same order in every run. A handler without branches needs that task only to wait.
+
+Always true:
+
+* Nothing begins before the run has seen all that earlier runs have seen, and before all that it has seen is stored.
+* Nothing begins in a run that is halted, stopped, or may have lost its lease, whatever its handler catches.
+* A message is taken only if the handler gets it. One whose wait is cancelled goes back, even if it is stored already.
+* A run is halted once. Steps that run go on and are stored. Then its branches are ended.
+
+Elsewhere: matching and order (journal/journal.py); a run that has caught up (progress.py), or cannot
+(inferred/stuck.py); its end (ending.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Awaitable, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from supervisor.durable.branches.cancellation import Unwinding
+from supervisor.durable.branches.pending import Pending
+from supervisor.durable.branches.progress import Closed, Onward
+from supervisor.durable.branches.tree import upwards
+from supervisor.durable.branches.waits import Waits
+from supervisor.durable.inferred.busy_branches import Patience
+from supervisor.durable.inferred.code_digest import code_of
+from supervisor.durable.inferred.locks import AtLock
+from supervisor.durable.inferred.numbered import refuse_under_time_limit
+from supervisor.durable.inferred.stuck import Stuck
+from supervisor.durable.inferred.time_limits import AtLimit
+from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
+from supervisor.durable.journal.journal import Journal
+from supervisor.durable.journal.notes import Notes
+from supervisor.errors import InvalidStep
+from supervisor.model.outcome import Outcome
+from supervisor.model.steps import MAX_STEPS, WARN_STEPS
+from supervisor.runtime.log import get_logger
+from supervisor.worker.step_store import Store, finish_on
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.steps import StoredStep
+    from supervisor.durable.branches.tree import Branch, Tree
+    from supervisor.worker.run import Run
+
+T = TypeVar("T")
+
+_IDLE_S: Final = (0.001, 0.05)
+
+log = get_logger("worker")
+
+
+class Conductor:
+    """The calls of one run. Use it on the event loop; only `at_once` and `finish` are for threads too."""
+
+    journal: Journal
+    loaded = False
+    halted: BaseException | None = None
+    """Why nothing begins any more. The run ends with it."""
+    closing = False
+    """Whether the handler has returned. Its other branches go on until they rest."""
+    cut = False
+    """Whether steps that run are cancelled too when the run is halted."""
+    task: asyncio.Task[None] | None = None
+    _poked: asyncio.Future[None] | None = None
+    _warned_at = 0
+    _clock = 0  # the `seen` of the latest delivery
+    _recipient: Branch | None = None  # whose delivery that was, if it was a message
+
+    def __init__(self, run: Run, tree: Tree, store: Store) -> None:
+        self.run = run
+        self.tree = tree
+        self.store = store
+        self.notes = Notes(run, store)
+        self.running: set[Call] = set()
+        self.outliving: set[asyncio.Future[Any]] = set()
+        """Functions of cancelled steps that go on in their threads."""
+        self.failed: list[Call] = []
+        """The calls whose errors the handler has got in this run."""
+        self.cancelled: list[Call] = []
+        self.unseen: list[Call] = []
+        """The calls whose outcomes came too late for this run."""
+        if run.job.token == 1:  # the first claim of a job: there is nothing to read
+            self._open([])
+
+    def _open(self, steps: Sequence[StoredStep]) -> None:
+        assert self.run.handler is not None
+        self.journal = Journal(self.tree, steps, code_of(self.run.handler.fn))
+        self.loaded = True
+        assert self.run.calls is not None
+        self.run.calls.replayed = bool(steps)
+        for moment in () if steps or self.tree.early is None else self.tree.early.moments:
+            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
+            followers = [*map(BranchEnd, moment.followers)]
+            self.journal.see_at_once(calls, followers)
+            for call in (*calls, *followers):
+                self.notes.add(call)
+
+    # ---- parts that a handler without branches, waits and failures never needs
+
+    @cached_property
+    def pending(self) -> Pending:
+        """The calls that have neither begun nor got their outcome."""
+        return Pending()
+
+    @cached_property
+    def waits(self) -> Waits:
+        """The open waits. Use it only when the journal is `loaded`."""
+        return Waits(self.run, self.store, self.journal, self.notes)
+
+    @cached_property
+    def patience(self) -> Patience:
+        """Waits for branches."""
+        return Patience(self.run, self.tree)
+
+    @cached_property
+    def unwinding(self) -> Unwinding:
+        """Ends branches."""
+        return Unwinding(self.run, self.tree)
+
+    @cached_property
+    def onward(self) -> Onward:
+        """Lets steps and waits begin."""
+        return Onward(self)
+
+    @cached_property
+    def _stuck(self) -> Stuck:
+        return Stuck(self)
+
+    # ---- what branches call
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* where the conductor runs, while the calling thread waits."""
+        self.tree.asking.add(me := threading.get_ident())
+        try:
+            return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
+        finally:
+            self.tree.asking.discard(me)
+
+    @property
+    def quiet(self) -> bool:
+        """Whether nothing but the handler itself is under way."""
+        tree = self.tree
+        return self.task is None and self.loaded and self.halted is None and not tree.timers and tree.alone
+
+    def at_once(self, call: Call) -> bool:
+        """Deliver *call* or let it begin, if that needs no order and no statement. Otherwise `ask` for it."""
+        if not self.quiet or call.receiver is not self.tree.root or self.must_stop() or self.running:
+            return False
+        journal = self.journal
+        try:
+            if journal.claim(call) or (journal.wanted is not None and journal.match_any([call])):
+                step = call.stored
+                if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
+                    self.deliver(call)
+                return call.delivered
+            if call.waits or call.announced or journal.wanted is not None:
+                return False
+            if self.store.draining() or not self.store.holds() or not self.notes.empty:
+                return False
+            self.number(call)
+        except (Unsure, InvalidStep) as error:
+            self.halt(error)
+            return False
+        call.taken_up = True
+        self.running.add(call)
+        self.tree.root.call = call
+        return True
+
+    async def ask(self, *calls: Call) -> Call:
+        """Return one of *calls* when it is delivered, or when its function may run."""
+        self.pending.asked += calls
+        return await self._turn(*calls)
+
+    async def end(self, call: Call) -> None:
+        """The function of *call* has ended. Return when its outcome is stored, and it is its turn."""
+        if self.quiet and len(self.running) == 1:
+            if call.stored.seen is None:
+                self.journal.see(call)
+                self.notes.add(call)
+            try:
+                await self.notes.flush()
+            except asyncio.CancelledError:
+                self.cancel(call)
+                raise
+            except BaseException as error:
+                self.halt(error)
+            if self.halted is None:
+                self.running.discard(call)
+                self.deliver(call)
+                return
+        else:
+            self.pending.ended.append(call)
+        self.running.discard(call)
+        await self._turn(call)
+
+    async def pause(self, call: Call, seconds: float) -> None:
+        """A try of *call* has failed. Return when its function may run again, not before *seconds* have passed."""
+        self.running.discard(call)
+        self.waits.pause(call, seconds)
+        await self._turn(call)
+
+    async def stop_at(self, call: Call, why: BaseException, *, note: bool = False) -> None:
+        """Halt the run because of *call*, and with *note* store its state. This never returns."""
+        self.running.discard(call)
+        self.halt(why)
+        if note:
+            self.notes.add(call)
+        call.cancelled_at = self._clock  # nothing more is stored about it
+        await self._turn(call)
+
+    @property
+    def orders(self) -> bool:
+        """Whether the order of events still matters."""
+        return (self.halted is None or not self.unwinding.begun) and not self.tree.over and not self.run.finished
+
+    @property
+    def orders_locks(self) -> bool:
+        """Whether a branch has to wait for its turn in front of a lock."""
+        catches_up = not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks)
+        return catches_up and self.halted is None and self.orders
+
+    async def in_turn(self, call: BranchEnd | Hold) -> None:
+        """Return when it is the turn of a branch to end, or to go on."""
+        ends = isinstance(call, BranchEnd) and self.loaded
+        if ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call)):
+            return
+        try:
+            await self.ask(call)
+        finally:
+            call.branch.call = None
+
+    def _ends_with_message(self, end: Call) -> bool:
+        """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""
+        journal = self.journal
+        if end.branch.task is None or end.branch not in upwards(self._recipient) or self.halted is not None:
+            return False
+        if self.pending.fresh or journal.wanted is not None or journal.has_due:
+            return False
+        journal.see(end)
+        self.notes.add(end)
+        self._clock = journal.count
+        return True
+
+    async def _turn(self, *calls: Call) -> Call:
+        future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
+        for call in calls:
+            call.future = future
+        receiver = calls[0].receiver
+        assert receiver is not None
+        receiver.call = calls[0]
+        self.unwinding.waits(receiver)
+        self.poke()
+        try:
+            return await future
+        except asyncio.CancelledError:
+            for call in calls:
+                self.cancel(call)
+            raise
+
+    async def give_up(self, call: Call) -> None:
+        """Do what `cancel` does, for a caller that may be in a thread."""
+        self.cancel(call)
+
+    def cancel(self, call: Call) -> None:
+        """The handler no longer waits for *call*."""
+        self.running.discard(call)
+        if call.cancelled_at is not None or (call.delivered and isinstance(call, Timer)) or self.tree.over:
+            return
+        call.cancelled_at, self.pending.stale = self._clock, True
+        if self.loaded:
+            self.waits.discard(call)
+        step = call.step
+        if isinstance(call, AtLock):
+            self.pending.at_locks.discard(call)
+        elif step is None or call.kind == "branch":
+            pass
+        elif self.unwinding.begun or self.run.stop_reason is not None:  # the handler has not cancelled it
+            if call.ran_s is not None:
+                self.notes.add(call)
+        elif call.has_row or not call.waits:
+            self.cancelled.append(call)
+            if step.seen != CANCELLED or step.again is not None:
+                state = "woken" if call.waits and (step.state != "done" or call.kind == "message") else step.state
+                call.step = step._replace(state=state, seen=CANCELLED, again=None)
+                self.notes.add(call)
+        self.poke()
+
+    def halt(self, why: BaseException, leaves: Outcome | None = None) -> None:
+        """Let nothing begin any more. The run ends with *why*, and with the outcome *leaves* if that is Waiting."""
+        if self.halted is None:
+            self.halted = why.for_job(self.run.job) if isinstance(why, Unsure) else why
+            self.run.leaves = leaves
+
+    def must_stop(self) -> bool:
+        """Whether the run no longer has its job, or is about to lose it."""
+        run = self.run
+        if run.task is None and run.stop_reason is None and time.monotonic() >= run.deadline:
+            run.stop("timeout")  # in a test, no timer watches a plain handler
+        return run.stop_reason is not None or run.lost or run.finished
+
+    def poke(self) -> None:
+        """Something has happened."""
+        if self.task is None:
+            self.task = asyncio.Task(self._conduct())  # past the task factory: it is no branch
+        elif self._poked is not None and not self._poked.done():
+            self._poked.set_result(None)
+
+    # ---- the task
+
+    async def _conduct(self) -> None:
+        try:
+            while self._has_work():
+                await self.patience.settle()
+                try:
+                    acted = await self._act()
+                except (asyncio.CancelledError, GeneratorExit):
+                    raise
+                except BaseException as error:
+                    self.halt(error)
+                    acted = True
+                if acted:
+                    self.patience.moved()
+                elif self._has_work():
+                    await self._idle()
+        finally:
+            self.task = None
+
+    def _has_work(self) -> bool:
+        pending, unwinding = self.pending, self.unwinding
+        if self.halted is not None:
+            return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed or unwinding.has_threads)
+        if pending or self.notes or self.closing or self.tree.timers:
+            return True
+        return self.loaded and bool(self.waits or self.journal.has_due)
+
+    async def _idle(self) -> None:
+        least, most = _IDLE_S
+        seconds = min(most, max(least, self.patience.quiet_s / 4))
+        if self.halted is None and self.loaded and self.journal.wanted is None:
+            seconds = min(seconds, max(least, self.waits.next_at - time.monotonic()))
+        self._poked = asyncio.get_running_loop().create_future()
+        await asyncio.wait([self._poked], timeout=seconds)
+
+    async def _act(self) -> bool:
+        """Do the next thing. False if there is nothing to do at the moment."""
+        pending = self.pending
+        pending.tidy()
+        if self.halted is None and self.must_stop():
+            if not self.run.finished:
+                self.halt(asyncio.CancelledError(f"job {self.run.job.id} must stop"))
+            elif not self._after_the_end():
+                return False
+        if self.halted is not None:
+            return await self._wind_down(self.halted)
+        if not self.loaded:
+            self._open(await self.store.load(self.run))
+            return True
+        if self._look_up():
+            return True
+        if pending.at_locks and (passes := pending.at_locks.take_due(self.journal)) is not None:
+            return await self.hand(passes)
+        if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
+            if self.patience.is_too_soon(call):
+                return False
+            if pending.fresh and pending.fresh[0] is call:
+                pending.fresh.popleft()
+                return await self.hand(call)
+            return await self._repeat(call)
+        return await (self.onward.act() if self.journal.wanted is None else self._stuck.act())
+
+    async def _repeat(self, first: Call) -> bool:
+        """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
+        call: Call | None = first
+        while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
+            if isinstance(call, Timer):
+                self.journal.check_timer(call, self.pending.dropped)
+            await self.hand(call)
+            call = self.journal.next_due()
+        return True
+
+    def _after_the_end(self) -> bool:
+        """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
+        asked, self.pending.asked = self.pending.asked, []
+        for call in asked:
+            if call.is_action:
+                self.halt(InvalidStep(self.run.job.kind, call.name, "job.transaction() has ended the job before it"))
+            else:
+                self.deliver(call)
+        self.unwinding.let_pass(self.tree.others)
+        if self.closing:
+            self.halt(Closed())
+        elif self.loaded and self.waits.open and self.patience.all_rest():  # the handler waits for such a branch
+            name = next(iter(self.waits.open)).name
+            self.halt(InvalidStep(self.run.job.kind, name, "job.transaction() has ended the job before it"))
+        return self.halted is not None
+
+    async def _wind_down(self, why: BaseException) -> bool:
+        pending = self.pending
+        late = [call for call in pending.ended if call.step is not None]
+        for call in late:
+            self.notes.add(call)
+        self.unseen += [*late, *pending.fresh]
+        pending.ended = []
+        pending.fresh.clear()
+        if self.notes or not (self.notes.empty or isinstance(why, Closed)):
+            await self.notes.flush()
+            return True
+        if self.unwinding.is_needed and (not self.running or self.cut or self.run.stop_reason is not None):
+            self.unwinding.cancel_all(why)
+        elif self.unwinding.begun:
+            self.unwinding.free_threads()
+        return False
+
+    def _look_up(self) -> bool:
+        """Find the stored steps of the calls that have come. True if a branch has only waited for this, and goes on."""
+        pending, timers, goes_on = self.pending, self.tree.timers, False
+        asked, pending.asked = [*timers, *pending.asked], []
+        timers.clear()
+        for call in asked:
+            if call.cancelled_at is not None:
+                continue
+            if isinstance(call, AtLock):
+                pending.at_locks.add(call)
+            elif isinstance(call, AtLimit):
+                if not call.is_late:
+                    self.deliver(call)
+                    goes_on = True
+            elif call.step is not None or self.journal.claim(call):
+                pending.sort(call, self.journal)
+            elif isinstance(call, Timer):
+                self.waits.add(call)
+            else:
+                (pending.loose if call.is_action else pending.ended).append(call)
+        return goes_on
+
+    # ---- outcomes
+
+    def deliver(self, call: Call) -> None:
+        """Let the receiver of *call* go on with its outcome."""
+        call.delivered = True
+        if (step := call.step) is not None:
+            self._clock = step.seen or self._clock
+            if step.state == "failed":
+                self.failed.append(call)
+        if isinstance(call, Timer):
+            call.fire()
+            return
+        assert call.receiver is not None
+        call.receiver.call = None
+        for rival in call.rivals:
+            if rival is not call:
+                self.cancel(rival)
+        if call.future is not None and not call.future.done():
+            call.future.set_result(call)
+
+    async def hand(self, call: Call) -> bool:
+        """Deliver *call*. A thread gets the time to end, or to take its lock."""
+        is_message = call.kind == "message" and call.stored.state == "done"
+        if is_message and self.closing and self.journal.wanted is None:
+            self.cancel(call)  # the handler has ended, and a task that it has left behind must not take this
+            return True
+        self._recipient = call.receiver if is_message else None
+        self.deliver(call)
+        if call.kind == "branch" and call.branch.task is None:
+            await (self.patience.thread_passed(call) if isinstance(call, AtLock) else self.patience.thread_ended(call))
+        return True
+
+    async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:
+        """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
+        ended = [call for call in ended if call.cancelled_at is None]
+        for call in ended:
+            if (step := call.step) is not None and step.seen == CANCELLED and step.state == "done" and not call.waits:
+                self.notes.opened_streams().restore(call)
+            self.journal.see(call)
+            self.notes.add(call)
+        self.pending.fresh += ended
+        if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
+            await self.notes.flush()
+        for call in starting:
+            if self.halted is not None or self.must_stop():
+                self.pending.ready.append(call)  # so the run goes on to be halted, and that ends its branch
+            elif call.future is not None and not call.future.done():
+                self.running.add(call)
+                call.future.set_result(call)
+        return bool(ended or starting)
+
+    def number(self, call: Call) -> None:
+        """Add *call* to the journal, if there is room."""
+        size = self.journal.size
+        if size >= WARN_STEPS:
+            remedy = "call job.restart(...) from time to time, or gather jobs that each do a part"
+            if size >= MAX_STEPS:
+                raise InvalidStep(self.run.job.kind, call.name, f"the job has {size} steps, the most: {remedy}")
+            if size // WARN_STEPS != self._warned_at // WARN_STEPS:
+                self._warned_at = size
+                log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
+        self.journal.begin(call)
+        if self.journal.has_numbered_left:
+            refuse_under_time_limit(call, self.waits.timers)

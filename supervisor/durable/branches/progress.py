@@ -1,0 +1,112 @@
+"""A run that has caught up with earlier ones: its steps and waits begin, and it ends when nothing can go on.
+
+Always true: the job leaves its worker only when all branches rest, or when the worker drains.
+
+Elsewhere: outcomes and their order (conductor.py); a run that does not catch up (inferred/stuck.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from supervisor.durable.journal.call import BranchEnd, Unsure
+from supervisor.model.outcome import Outcome
+from supervisor.model.steps import Waiting
+from supervisor.model.transitions import JobEvent
+
+if TYPE_CHECKING:
+    from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.journal.call import Call
+
+_AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
+
+
+class Closed(Waiting):
+    """The handler has returned, and its other branches have ended or wait."""
+
+
+class Onward:
+    """Takes one run beyond what earlier runs have done."""
+
+    def __init__(self, conductor: Conductor) -> None:
+        self._of = conductor
+
+    async def act(self, *, new: bool = True) -> bool:
+        """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
+        of = self._of
+        pending, waits = of.pending, of.waits
+        pending.ready += [*pending.tentative, *waits.pauses_over()]
+        pending.tentative = []
+        calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
+        runs = any(not call.waits for call in calls)
+        if of.store.draining() and (runs or (waits.paused and not of.running)):
+            return self._leave(_AT_ONCE)
+        starting: list[Call] = []
+        admits = bool(calls) and (not runs or of.store.holds())
+        if admits:
+            pending.ready, pending.loose = [], [] if new else pending.loose
+            starting = [call for call in calls if self._admit(call)]
+        over = await waits.over()
+        ended, pending.ended = pending.ended, []
+        if await of.order([*ended, *over], starting) or admits:
+            return True
+        if of.notes:
+            await of.notes.flush()
+            return True
+        return not (of.running or calls or pending.asked or pending.ended) and await self._rest()
+
+    def _admit(self, call: Call) -> bool:
+        """Let *call* begin. True if its function may run, once the notes are stored."""
+        of = self._of
+        if call.step is None:
+            of.number(call)
+        elif call.step.again == "answer":
+            raise call.unanswered(of.run.job, "the function ran, but what it returned could not be stored")
+        if call.waits:
+            of.waits.add(call)
+            return False
+        if (seconds := call.take_up(of.journal.read_at)) > 0:
+            of.waits.pause(call, seconds)
+            return False
+        # After a death, another branch might get the turn of this call, and so its key. Not if the call is stored.
+        if call.announced or call.branch is not of.tree.root or call.has_row:
+            of.notes.add(call)
+        return True
+
+    async def _rest(self) -> bool:
+        """No step runs. If no branch can go on either, end the run."""
+        of = self._of
+        waits, closes = of.waits, of.closing and not of.waits.paused
+        if not (closes or of.pending.dropped or waits.are_long):
+            return False
+        if not of.patience.all_rest(sleeps=not closes, timers=not closes):
+            return of.store.draining() and bool(waits.open) and self._leave(_AT_ONCE)
+        if closes:
+            for call in [*waits.open, *waits.timers]:
+                of.cancel(call)
+            of.halt(Closed())
+        elif of.pending.dropped:
+            if of.journal.first_left_out() is not None and not of.journal.must_repeat:
+                raise Unsure(
+                    of.pending.dropped[0].stored,
+                    "the handler had cancelled it and gone on. Since the code was changed, it waits for it instead",
+                )
+            of.pending.revive()
+        elif await waits.hand_over():
+            self._leave(waits.outcome(of.patience.back_in_s))
+        return True
+
+    def _leave(self, outcome: Outcome) -> bool:
+        self._note_limits_kept()
+        self._of.halt(Waiting(), outcome)
+        return True
+
+    def _note_limits_kept(self) -> None:
+        """Nothing shows that a branch was in time if it has made no call since. So store an event that no run asks for.
+
+        A later run passes over it only when all branches rest, and until then no new time limit fires.
+        """
+        of, tree = self._of, self._of.tree
+        if any(one.in_time_at == one.lineage.calls for one in (tree.root, *list(tree.others))):
+            of.journal.see(rested := BranchEnd(tree.root))
+            of.notes.add(rested)

@@ -1,0 +1,308 @@
+"""The branches of a run: the handler itself, and the tasks and threads that it has started outside of steps.
+
+A branch is named after its parent, its function and an ordinal: `/charge_one#2/remind#1`. So it has the same name in
+each run, whatever the order in which the branches come to their steps.
+
+The workers of a pool are an exception. They take their items in an order that may differ between runs, so a worker may
+get the item of another one. Then the two exchange their `Lineage`, and each goes on with the stored steps of its item.
+
+Always true: no two branches of a run have the same lineage.
+
+Elsewhere: how branches are noticed (inferred/watch.py); whether one can go on by itself (inferred/branch_states.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sysconfig
+import threading
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import Executor, Future
+from functools import lru_cache
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from supervisor.durable.inferred.first_run import Early
+from supervisor.model.job import Job
+
+if TYPE_CHECKING:
+    from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.inferred.later_run import EarlierRuns
+    from supervisor.durable.journal.call import Call, Timer
+
+STRANGER: Final = "/?"
+"""In the name of a branch that was not started in a way that inferred/watch.py notices."""
+
+_LONGEST_NAME: Final = 120
+_MOST_WITHOUT_STEPS: Final = 1000
+_LIBRARIES: Final = (
+    *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
+    str(Path(__file__).parents[2]) + os.sep,
+    "<frozen",
+)
+
+running: Final[dict[asyncio.Task[Any] | int, Branch]] = {}
+"""The branches of all runs in this process, by their task or the id of their thread."""
+
+
+def is_library(module: Mapping[str, Any], package: str) -> bool:
+    """Whether the module with these globals is installed code, and not of the application's *package*."""
+    return str(module.get("__name__")).partition(".")[0] != package and _is_installed(module.get("__file__", ""))
+
+
+@lru_cache(4096)
+def _is_installed(path: str | None) -> bool:
+    return path is None or path.startswith(_LIBRARIES) or "-packages" + os.sep in path
+
+
+def here() -> asyncio.Task[Any] | int:
+    """The caller's key in `running`."""
+    loop = asyncio._get_running_loop()
+    return (loop and asyncio.current_task(loop)) or threading.get_ident()
+
+
+def outside_of_steps(thread: int | None = None) -> Branch | None:
+    """The branch that the caller is in, or that of its *thread*, unless it is in a step."""
+    branch = running.get(thread or here()) if running else None
+    return None if branch is None or branch.call is not None or branch.tree.over else branch
+
+
+def upwards(branch: Branch | None) -> Iterator[Branch]:
+    """*branch*, its parent, and so on up to the handler."""
+    while branch is not None:
+        yield branch
+        branch = branch.parent
+
+
+def lineages_of(name: str) -> Iterator[str]:
+    """The *name* of a branch, that of its parent, and so on up to the handler."""
+    yield name
+    while name:
+        name = name.rpartition("/")[0]
+        yield name
+
+
+class Alarm(NamedTuple):
+    """A timer of the application's code that the journal cannot take over. *at* is monotonic."""
+
+    at: float
+    handle: asyncio.TimerHandle
+    is_sleep: bool
+
+    def is_set(self, now: float) -> bool:
+        """Whether it is still to go off."""
+        return self.at > now and not self.handle.cancelled()
+
+
+class Lineage:
+    """The name under which a branch stores its steps, and how often it has used each name of a step or a branch."""
+
+    __slots__ = ("calls", "name", "uses")
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.uses: dict[str, int] = {}
+        self.calls = 0
+
+    def use(self, name: str) -> int:
+        """Count a use of *name*, and return which one it is."""
+        turn = self.uses[name] = self.uses.get(name, 0) + 1
+        return turn
+
+
+class Branch:
+    """A task or a thread of a handler."""
+
+    awaits: Any = None
+    """The future for which its task is suspended."""
+    coroutine: Any = None
+    function: object = None
+    """What its thread calls."""
+    task: asyncio.Task[Any] | None = None
+    thread: int | None = None
+    pool: Executor | None = None
+    """The pool in which it runs, or waits for a thread."""
+    work: Future[Any] | None = None
+    """What that pool has returned for it."""
+    call: Call | None = None
+    """The call in which it waits, or whose function it runs."""
+    durable = False
+    """Whether it, or a branch that it has started, has asked for a step or a wait."""
+    error: BaseException | None = None
+    """What its function has raised."""
+    joins: frozenset[object] = frozenset()
+    """The callbacks by which others have got that error. Tasks of one gather or task group share theirs."""
+    background = False
+    """Whether it has been busy for so long that the run no longer waits for it to rest."""
+    knows_job = False
+    """Whether its function is an inner one, or has the `Job` among its arguments."""
+    serves = False
+    """Whether a library has started it, and it makes calls of a series (calls/series.py)."""
+    is_stranger = False
+    """Whether it is only known while it is in a call."""
+    label = ""
+    """The name of its function."""
+    ordinal = 1
+    """Which start of its function it is for its parent."""
+    ended = False
+    began_at = ended_at = 0
+    """By the count of `Tree.moves`."""
+    last_place = 0
+    """The place of the latest step that it has asked for."""
+    in_time_at: int | None = None
+    """How many calls it had made when it last kept a time limit, in a run that had caught up."""
+    keys: dict[str, str] | None = None
+    """The keys that it has taken for steps that come next, by their names."""
+
+    def __init__(self, tree: Tree, parent: Branch | None, lineage: Lineage, *, own: bool) -> None:
+        self.tree = tree
+        self.parent = parent
+        self.lineage = lineage
+        self.own = own
+        """Whether the application's code has started it, or it is durable."""
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether something waits for its end, apart from the callback of inferred/watch.py."""
+        return self.pool is not None or len(self.callbacks) > 1
+
+    @property
+    def callbacks(self) -> list[object]:
+        """What its task calls when it is done."""
+        return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
+
+    @property
+    def function_names(self) -> tuple[str, ...]:
+        """The names of its function and of those of its parents. The workers of a pool have the same."""
+        return tuple(branch.label for branch in upwards(self))
+
+    @property
+    def fingerprint(self) -> int:
+        """A hash for its task or future that is the same in all runs. So a set of them has the same order."""
+        return zlib.crc32(f"{self.tree.job_id}{self.lineage.name}".encode())
+
+    @property
+    def has_ordered_end(self) -> bool:
+        """Whether the journal says when it ends. Of the many tasks of a crawl that have no steps, only the first do."""
+        return self.own and not self.serves and (self.durable or self.ordinal <= _MOST_WITHOUT_STEPS)
+
+    @property
+    def belongs(self) -> bool:
+        """Whether it ends with the run. One that knows nothing of the job may be meant to serve other jobs too."""
+        return self.durable or (self.own and (self.knows_job or self.is_awaited))
+
+    def becomes_durable(self) -> None:
+        """Note that it has asked for a step or a wait."""
+        self.background = False
+        branch: Branch | None = self
+        while branch is not None and not branch.durable:
+            branch.durable = branch.own = True
+            branch = branch.parent
+
+
+class Tree:
+    """The branches of one run. It is made for each run that has a `Job`, so it is small until a step is asked for.
+
+    Args:
+        package: The top package of the handler's module.
+    """
+
+    loop: asyncio.AbstractEventLoop | None = None
+    """The event loop of the handler, if that is async."""
+    loop_thread: int | None = None
+    """The thread of that loop, while the handler runs. Asking Python 3.11 for the running loop takes a system call."""
+    root_key: asyncio.Task[Any] | int | None = None
+    """The task or the thread of the handler, once that has begun."""
+    conductor: Conductor | None = None
+    earlier: EarlierRuns | None = None
+    """None in the first run of a job."""
+    early: Early | None = None
+    """What has happened while there was no conductor."""
+    renames: dict[str, str] | None = None
+    """The family of each name that is not its own family (`family_of`)."""
+    moves = 0
+    """Grows whenever a branch begins, goes on or ends."""
+    strayed = False
+    """Whether any branch has awaited something unknown to the journal."""
+    cancels = 0
+    """How many of its tasks were cancelled."""
+    over = False
+    """Whether the handler has ended."""
+
+    def __init__(self, package: str, job_id: int) -> None:
+        self.job_id = job_id
+        self.package = package
+        self.root = Branch(self, None, Lineage(""), own=True)
+        self.others: dict[Branch, None] = {}
+        """The other branches that have not ended."""
+        self.timers: dict[Timer, None] = {}
+        """The time limits that the handler has set, until the conductor takes them over."""
+        self.alarms: list[Alarm] = []
+        self.unawaited: dict[int, Any] = {}
+        """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
+        self.asking: set[int] = set()
+        """The threads that wait for the conductor. They rest only once it has their call."""
+        self.threads: set[Future[Any]] = set()
+        """What the functions of steps do in threads."""
+        self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
+
+    def spawn(self, parent: Branch, function: Any, args: Iterable[object] = (), *, own: bool, mark: str = "") -> Branch:
+        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread.
+
+        Args:
+            mark: Tells it from its siblings, if they do not start in a fixed order.
+        """
+        label = "/" + str(getattr(function, "__name__", "")).replace(" ", "") if function is not STRANGER else STRANGER
+        ordinal = parent.lineage.use(f" {label}{mark}")
+        name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
+        if len(name) > _LONGEST_NAME:
+            name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
+        branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
+        branch.label, branch.ordinal = label, ordinal
+        inner = "<" in str(getattr(function, "__qualname__", ""))
+        branch.knows_job = own and (inner or any(type(one) is Job for one in args))
+        self.others[branch] = None
+        branch.began_at = self.moves = self.moves + 1
+        return branch
+
+    def ended(self, branch: Branch) -> None:
+        """Note that *branch* has ended. Any thread may call this."""
+        branch.ended = True
+        branch.awaits = branch.coroutine = branch.function = branch.work = None
+        if branch.durable:
+            self._spare[branch.lineage.name] = branch.lineage
+        self.others.pop(branch, None)
+        branch.ended_at = self.moves = self.moves + 1
+
+    def so_far(self) -> Early:
+        """`early`, which any thread may be the first to need."""
+        return self.early or vars(self).setdefault("early", Early())
+
+    @property
+    def alone(self) -> bool:
+        """Whether the handler has no other branch, apart from those of libraries."""
+        return not self.others or not any(branch.own or branch.pool for branch in list(self.others))
+
+    def family_of(self, name: str) -> str:
+        """The name under which steps *name* are counted and matched in this run.
+
+        Steps that once had the same name are one family. It has the present name of the first of them.
+        """
+        return self.renames.get(name, name) if self.renames else name
+
+    def holder(self, name: str) -> Branch | None:
+        """The living branch that has the lineage *name*."""
+        return next((one for one in (self.root, *list(self.others)) if one.lineage.name == name), None)
+
+    def exchange(self, branch: Branch, name: str) -> None:
+        """Give *branch* the lineage *name*. The branch that has it, had it or would get it takes that of *branch*."""
+        own = branch.lineage
+        if (other := self.holder(name)) is not None:
+            branch.lineage, other.lineage = other.lineage, own
+            return
+        spare = next((key for key, one in list(self._spare.items()) if one.name == name), name)
+        branch.lineage = self._spare.get(spare) or Lineage(name)
+        self._spare[spare] = own

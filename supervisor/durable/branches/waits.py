@@ -1,0 +1,185 @@
+"""What a run waits for: times, signals, messages, gathered jobs, time limits of asyncio, and pauses between tries.
+
+While other branches keep the job in its worker, these waits end in place: the database is asked when a time has come,
+and a few times a second for all others.
+
+Always true: waits that are over are reported in the order in which they ended, however late the job looks. Nothing
+is reported behind a message: the handler may cancel what is left, once it has seen that one.
+
+Elsewhere: when the job leaves its worker (progress.py); the statements (db/schema/functions/057_steps.sql).
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+from supervisor.db.queries.steps import Wait, WaitAnswer
+from supervisor.durable.calls import gather
+from supervisor.durable.journal.call import Call, Timer
+from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
+
+if TYPE_CHECKING:
+    from supervisor.durable.journal.journal import Journal
+    from supervisor.durable.journal.notes import Notes
+    from supervisor.worker.run import Run
+    from supervisor.worker.step_store import Store
+
+IN_PLACE_S: Final = 5.0
+"""A job stays in its worker for a pause of up to this length."""
+
+_SINCE_EARLIER_RUN_S: Final = 3600.0
+"""Stands for the time that a wait has lasted in earlier runs. Then all branches had come to rest."""
+_LOOK_S: Final = 0.2
+_PASSED: Final = "TimeoutError: the time limit has passed"
+
+
+class Waits:
+    """The open waits of one run."""
+
+    def __init__(self, run: Run, store: Store, journal: Journal, notes: Notes) -> None:
+        self._run = run
+        self._store = store
+        self._journal = journal
+        self._notes = notes
+        self.open: dict[Call, None] = {}
+        self.timers: dict[Call, None] = {}
+        self.paused: dict[Call, None] = {}
+        self._known: list[tuple[Call, WaitAnswer]] = []  # those that were over when the journal was read
+        self._unlinked: list[Call] = []
+        self._look_at = math.inf
+        self._told: set[Call] = set()  # the database wakes the job for these
+
+    def __bool__(self) -> bool:
+        return bool(self.open or self.timers or self.paused)
+
+    def add(self, call: Call) -> None:
+        """Let *call* wait, or go on waiting."""
+        step = call.step
+        if step is not None and step.state in ("waiting", "woken") and step.left_s is not None:
+            call.due = self._journal.read_at + step.left_s
+        if step is not None and step.state in ("waiting", "woken"):
+            call.took_s = _SINCE_EARLIER_RUN_S
+        if step is not None:
+            call.step = step._replace(state="waiting", seen=None, again=None, ends=None)
+        if isinstance(call, Timer):
+            self.timers[call] = None
+            return
+        self.open[call] = None
+        if step is not None and step.ends is not None and call.jobs is None:  # `gather` may put jobs back
+            self._known.append((call, WaitAnswer(step.ends, step.value, step.ago_s, None)))
+            return
+        if call.jobs is not None:
+            self._unlinked.append(call)
+            if not call.has_row:
+                call.step = step
+                self._notes.add(call)
+        self._look_at = 0.0
+
+    def pause(self, call: Call, seconds: float) -> None:
+        """Let the step *call* wait before its next try."""
+        call.due, call.pause_s = time.monotonic() + seconds, seconds
+        self.paused[call] = None
+        self._notes.add(call)
+
+    def discard(self, call: Call) -> None:
+        """Wait no longer for *call*."""
+        for calls in (self.open, self.timers, self.paused):
+            calls.pop(call, None)
+
+    @property
+    def next_at(self) -> float:
+        """When something may be over (monotonic)."""
+        return min([self._look_at if self.open else math.inf, *(call.due for call in (*self.timers, *self.paused))])
+
+    def pauses_over(self) -> list[Call]:
+        """Remove and return the steps whose pause is over."""
+        over = [call for call in self.paused if call.due <= time.monotonic()]
+        for call in over:
+            del self.paused[call]
+        return over
+
+    async def over(self, *, timers_only: bool = False) -> list[Call]:
+        """Remove and return the waits that are over, each with its outcome in `step`."""
+        found: list[tuple[Call, WaitAnswer]] = []
+        if self.open and not timers_only:
+            found, self._known = self._known, []
+            if (found or self._timer_is_due) and any(call.kind == "message" for call in self.open):
+                found, self._look_at = [], 0.0  # a message may have come first, and only a look offers it
+            if self._look_at <= time.monotonic() and not found:
+                found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
+        now = time.monotonic()
+        found += [(call, WaitAnswer("failed", None, now - call.due, None)) for call in self.timers if call.due <= now]
+        over = []
+        for call, answer in sorted(found, key=lambda one: -(one[1].ago_s or 0.0)):
+            state, value = answer.ends or "", answer.value
+            if call.jobs is not None and call in self.open:
+                ended = await self._store.gathered(self._run, call.stored.name, call.stored.number)
+                state, value = gather.outcome(self._run, call.name, call.jobs, ended)
+            if call in self.open or call in self.timers:  # it may have been cancelled meanwhile
+                self.discard(call)
+                if call.step is None:
+                    self._journal.begin(call)
+                call.ends(state, value, call.took_s + now - call.asked_at, _PASSED if isinstance(call, Timer) else None)
+                over.append(call)
+            if call.kind == "message":
+                self._look_at = 0.0  # for those behind it, and for other waits for its topic
+                break
+        return over
+
+    @property
+    def _timer_is_due(self) -> bool:
+        now = time.monotonic()
+        return any(call.due <= now for call in self.timers)
+
+    async def _look(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
+        await self._notes.flush()  # gathered jobs are written to the row of their step
+        while self._unlinked:
+            call = self._unlinked.pop(0)
+            if call in self.open:
+                await self._store.gather(self._run, call.stored.name, call.stored.number, call.jobs or ())
+        calls = [call for call in calls if call.cancelled_at is None]
+        for call in calls:
+            call.has_row = True
+        answers = await self._store.wait(self._run, [_wait(call) for call in calls])
+        self._told = set(calls)
+        now = time.monotonic()
+        self._look_at = math.inf
+        both = [(call, answer) for call, answer in zip(calls, answers, strict=True) if not isinstance(call, Timer)]
+        for call, answer in both:
+            if answer.ends is None:
+                left_s = math.inf if answer.left_s is None else answer.left_s
+                self._look_at = min(self._look_at, now + (left_s if call.kind == "sleep" else min(left_s, _LOOK_S)))
+        return [(call, answer) for call, answer in both if answer.ends is not None]
+
+    @property
+    def are_long(self) -> bool:
+        """Whether they are worth leaving the worker for."""
+        soon = time.monotonic() + IN_PLACE_S
+        return bool(self.open or self.paused) and all(call.due > soon for call in self.paused)
+
+    async def hand_over(self) -> bool:
+        """Make sure that the database wakes the job for just these waits. False if it had to be told first."""
+        calls = [*self.open, *self.timers]
+        if self._told.issuperset(calls):
+            return True
+        for call in self.timers:
+            if call.step is None:
+                self._journal.begin(call)
+            call.for_s = max(0.0, call.due - time.monotonic())
+        self._known = await self._look(calls)
+        return False
+
+    def outcome(self, back_in_s: float = math.inf) -> Outcome:
+        """How a run ends that leaves these waits to the database. It comes back after *back_in_s* at the latest."""
+        timed = [*self.paused] if self.open else [*self.paused, *self.timers]
+        seconds = min([back_in_s, *(call.due - time.monotonic() for call in timed)])
+        delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
+        return Outcome(JobEvent.WAITING if self.open else JobEvent.SNOOZED, None, delay)
+
+
+def _wait(call: Call) -> Wait:
+    step = call.stored
+    return Wait(step.name, step.number, step.place, step.kind, step.origin, call.signal, call.until, call.for_s)

@@ -1,0 +1,1 @@
+"""What a handler can call: one file for each sort of step."""

@@ -1,0 +1,177 @@
+"""What `job.gather` accepts, what it stores as its value, and what it returns.
+
+    check --> Children.gather --the jobs have ended--> Children.gathered --> outcome --> the step's value
+    the step's value, in this run and in later ones --> whole --> value --> the results, or JobsFailed
+
+The step's value is one of these:
+
+    [[kind, result], ...]                       done
+    {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in their own rows for
+                                                as long as the job has the step, and `whole` reads them in each run
+    {"failed": [FailedJob, ...], "total": n}    failed
+
+Always true: a result is what the job's handler has returned. One that is not known is a failure, never None. Whatever
+can be refused is refused before a job is enqueued, so `outcome` never fails.
+
+Elsewhere: enqueueing the jobs and reading their ends (worker/gather_store.py); how a job keeps its result
+(worker/run.py).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from pydantic_core import from_json, to_json
+
+from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
+from supervisor.model.handler import Handler, registry
+from supervisor.model.new_job import NewJob
+from supervisor.model.return_values import Returned, Unstorable, returns_nothing
+from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEADER
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.gathering import GatheredJob
+    from supervisor.worker.run import Run
+
+_APART: Final = '{"apart":'
+_ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
+"""The errors of failed jobs share this many characters in the step's value."""
+_NO_RESULT: Final = (
+    "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
+    "not returned after job.transaction()"
+)
+
+
+class Children(Protocol):
+    """What a store of steps offers for gathers."""
+
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+        """Enqueue *jobs* for a stored step, unless that has happened. Call it in each run that waits for them.
+
+        Raises:
+            InvalidStep: The jobs are refused, and none was enqueued.
+            LeaseLost: The run has lost its job.
+        """
+        ...
+
+    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+        """How the jobs of a step have ended, in their order. A step that is done no longer knows its *ids*."""
+        ...
+
+
+def check(run: Run, name: str, jobs: Sequence[NewJob]) -> None:
+    """Raise InvalidStep for what can be refused without the database."""
+    if any(not isinstance(job, NewJob) for job in jobs):
+        raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
+    if len(jobs) > MAX_GATHERED:
+        raise InvalidStep(
+            run.job.kind, name, f"it gathers {len(jobs)} jobs, the limit is {MAX_GATHERED}: gather them in parts"
+        )
+    handlers = registry()
+    for kind in {job.kind for job in jobs} & handlers.keys():
+        try:
+            _form(handlers[kind])
+        except Unstorable as error:
+            raise InvalidStep(run.job.kind, name, f"the results of {kind!r} cannot be stored: {error}") from error
+
+
+def as_own(run: Run, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
+    """Return *jobs* with the header that makes them keep their results for *run*. Raises InvalidStep."""
+    try:
+        return [job.with_header(PARENT_HEADER, str(run.job.id)) for job in jobs]
+    except InvalidJob as error:
+        reason = f"the headers of a job leave no room for {PARENT_HEADER!r}: with it, their JSON {error.reason}"
+        raise InvalidStep(run.job.kind, name, reason) from None
+
+
+def same_kind(one: str, other: str) -> bool:
+    """Whether these are names of one handler."""
+    handlers = registry()
+    return one == other or (one in handlers and handlers[one] is handlers.get(other))
+
+
+def outcome(run: Run, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
+    """The state, done or failed, and the value of a step whose *jobs* have *ended*."""
+    # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
+    asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
+    ended = [_with_kind(one, one.kind or kind) for one, kind in zip(ended, asked, strict=True)]
+    if failed := _failed(ended):
+        return "failed", to_json({"failed": failed, "total": len(ended)}).decode()
+    if sum(len(one.value or "") for one in ended) <= MAX_GATHERED_BYTES:
+        text = _results(ended)
+        if len(text.encode()) <= MAX_GATHERED_BYTES:
+            return "done", text
+    return "done", f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
+
+
+async def whole(store: Children, run: Run, name: str, number: int, text: str) -> str:
+    """Return the stored value *text* with the results in it. Almost always they are, and nothing is awaited.
+
+    Raises:
+        InvalidStep: Somebody has deleted a result.
+    """
+    if not text.startswith(_APART):
+        return text
+    apart = json.loads(text)["apart"]
+    found = await store.gathered(run, name, number, [job_id for job_id, _ in apart])
+    ended = [_with_kind(one, kind) for one, (_, kind) in zip(found, apart, strict=True)]
+    if failed := _failed(ended):
+        raise InvalidStep(run.job.kind, name, f"the result of job {failed[0].id} was deleted: {_again(run, name)}")
+    return _results(ended)
+
+
+def value(run: Run, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
+    """The results in *text*, which `whole` has returned. Each has the type of its handler, if that is in *handlers*.
+
+    Raises:
+        JobsFailed: The step has failed.
+        InvalidStep: A result no longer fits the return annotation of its handler.
+    """
+    stored = from_json(text)
+    if state == "failed":
+        raise JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
+    if not isinstance(stored, list):
+        raise InvalidStep(run.job.kind, name, f"its stored value is not a list of results: {_again(run, name)}")
+    try:
+        return [
+            _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
+            for kind, result in stored
+        ]
+    except Unstorable as error:
+        raise InvalidStep(run.job.kind, name, f"{error}. Change the type back, or {_again(run, name)}") from error
+
+
+def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
+    """Return *job* as one of *kind*. If its handler can only return None, that is its result even if none is stored."""
+    if job.status == "done" and job.value is None:
+        handler = registry().get(kind)
+        if handler is not None and returns_nothing(handler.fn, each=handler.batch is not None):
+            return job._replace(kind=kind, value="null")
+    return job._replace(kind=kind)
+
+
+def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
+    failed = [one for one in ended if one.status != "done" or one.value is None]
+    chars = _ALL_ERROR_CHARS // max(len(failed), 1)
+    return [
+        FailedJob(one.id, one.kind or "", "gone", "result", _NO_RESULT)
+        if one.status == "done"
+        else FailedJob(one.id, one.kind or "", one.status or "gone", one.reason, one.error and one.error[:chars])
+        for one in failed
+    ]
+
+
+def _results(ended: Sequence[GatheredJob]) -> str:
+    return "[" + ",".join(f"[{json.dumps(one.kind)},{one.value}]" for one in ended) + "]"
+
+
+def _again(run: Run, name: str) -> str:
+    return f"let the job begin again here: supervisor jobs retry {run.job.id} --from {name!r}"
+
+
+@lru_cache(1024)
+def _form(handler: Handler[...]) -> Returned:
+    return Returned(handler.fn, each=handler.batch is not None)

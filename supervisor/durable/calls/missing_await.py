@@ -1,0 +1,68 @@
+"""Notices a step or a wait whose `await` is missing.
+
+Its coroutine never begins. That shows when the branch that asked for it throws it away, or when the handler returns.
+
+Always true: a coroutine that was left behind by an error or a cancellation does not count.
+
+Elsewhere: a task that is cancelled before it begins (inferred/watch.py).
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from supervisor.durable.branches.tree import here, running
+from supervisor.errors import InvalidStep
+
+if TYPE_CHECKING:
+    from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.journal.call import Call
+
+
+class Unawaited:
+    """The coroutines of one run's calls, until they begin."""
+
+    def __init__(self, conductor: Conductor) -> None:
+        self._of = conductor
+        self._open = conductor.tree.unawaited
+        self.thrown_away: Call | None = None
+
+    def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Note that *coroutine* is handed out for *call*."""
+        call.coroutine_id = key = id(coroutine)
+        self._open[key] = (call, self._upsets, weakref.ref(coroutine, partial(self._gone, key)))
+
+    def begun(self, call: Call) -> None:
+        """Note that the coroutine of *call* has begun."""
+        self._open.pop(call.coroutine_id, None)
+
+    @property
+    def _upsets(self) -> int:
+        return len(self._of.failed) + self._of.tree.cancels
+
+    def _gone(self, key: int, _: object) -> None:
+        call, upsets, _ = self._open.pop(key, (None, 0, None))
+        if call is not None and upsets == self._upsets and running.get(here()) is call.branch:
+            self.thrown_away = self.thrown_away or call
+
+    def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
+        """The error for a missing `await`, if there is one. *at_the_end* counts the coroutines that are kept, too."""
+        call = self.thrown_away
+        if call is None and at_the_end:
+            call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._upsets), None)
+        if call is None:
+            return None
+        return InvalidStep(
+            self._of.run.job.kind, call.name, "it never ran: in an async handler, write `await` before it"
+        )
+
+    def close(self) -> None:
+        """Close the coroutines that have not begun, so that Python does not warn of them."""
+        left = list(self._open.values())
+        self._open.clear()
+        for _, _, coroutine in left:
+            if (one := coroutine()) is not None:
+                one.close()

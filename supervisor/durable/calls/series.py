@@ -1,0 +1,103 @@
+"""The steps that a library takes for a branch, such as those of one run of an agent.
+
+A library makes its calls in tasks of its own, whose number and names change with its version and with timing. So these
+calls count as those of the branch that has called the library, whichever task makes them.
+
+Always true: the ends of the library's tasks are not stored. What they bring to the branch has come from its steps.
+
+Elsewhere: what each method promises (`Series` in model/steps.py); a series whose attempt has failed
+(branches/ending.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.durable.journal.call import Call
+from supervisor.errors import SupervisorError
+from supervisor.model.steps import MAX_SERIES_STEP_BYTES, StepName, inside_step
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    from supervisor.durable.branches.tree import Branch
+    from supervisor.durable.calls.steps import WorkerSteps
+
+asking: Final[ContextVar[WorkerSeries | None]] = ContextVar("series", default=None)
+"""The series for which a call is being made."""
+
+
+class WorkerSeries:
+    """The calls for *branch*; with *for_parent*, for the nearest branch above it that no library has started."""
+
+    _made: Call
+
+    def __init__(self, steps: WorkerSteps, branch: Branch, *, for_parent: bool) -> None:
+        while for_parent and branch.parent is not None and (branch.serves or not branch.own):
+            branch = branch.parent
+        self._steps = steps
+        self.branch = branch
+
+    def adopt(self, call: Call, caller: Branch) -> None:
+        """Take *call*, which *caller* has made for the branch of this series."""
+        call.in_series, call.max_bytes, self._made = True, MAX_SERIES_STEP_BYTES, call
+        helper: Branch | None = caller
+        while helper is not None and helper is not self.branch:
+            helper.serves = helper.serves or not helper.own
+            helper = helper.parent
+
+    def _ask(self, method: Callable[..., Any], *args: Any) -> tuple[Call, Any]:
+        outer = asking.set(self)
+        try:
+            coroutine = method(*args)
+        finally:
+            asking.reset(outer)
+        return self._made, coroutine
+
+    async def step(
+        self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
+    ) -> tuple[StepName, Any]:
+        """Run *function* as a step."""
+        call, coroutine = self._ask(self._steps.step, name, function, args, None, 1, None, 0, None)
+        call.only_asks = only_asks
+        value = await coroutine
+        return self._name_of(call), value
+
+    async def sleep(self, name: str, duration: float) -> None:
+        """Go on after *duration*."""
+        await self._ask(self._steps.sleep, name, duration)[1]
+
+    async def wait_for(self, signal: str, within: timedelta | None) -> Any:
+        """Go on when *signal* was sent, and give its value."""
+        return await self._ask(self._steps.wait_for, signal, within)[1]
+
+    async def take_back(self, name: str, number: int) -> None:
+        """Take back what a stored step has written to streams."""
+        streams = self._steps.conductor.notes.opened_streams()
+        streams.withdraw(name, number)
+        try:
+            await streams.flush()
+        except SupervisorError as error:  # in memory, the library would not get this error
+            self._steps.conductor.halt(error)
+
+    @property
+    def running(self) -> StepName:
+        """The step whose function the caller runs in."""
+        call = inside_step.get()
+        assert isinstance(call, Call)
+        return self._name_of(call)
+
+    def _name_of(self, call: Call) -> StepName:
+        return StepName(call.label, call.stored.number, self._steps.key_of(call))
+
+    @property
+    def catches_up(self) -> bool:
+        """Whether earlier runs have gone further than this one has yet."""
+        conductor = self._steps.conductor
+        return conductor.loaded and conductor.journal.wanted is not None
+
+    def no_retry_after(self, error: BaseException, advice: str) -> None:
+        """Make the job dead if *error* ends its attempt."""
+        self._steps.incurable.append((error, advice))

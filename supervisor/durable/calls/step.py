@@ -1,0 +1,348 @@
+"""A step that calls a function: its tries, `find`, and what is stored about each.
+
+    may run --in doubt?--> find --found--> its value
+                             '--> the function --returns--> its value
+                                               --raises---> a pause and another try, or its error
+
+Always true: a function that has returned is never called again, even if its value cannot be stored, or its step was
+cancelled while it ran in a thread. But if the worker has ended its programs, neither its value nor its error counts.
+
+Elsewhere: when it may run, and when the handler gets the outcome (branches/conductor.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from supervisor.adapters import step_writes
+from supervisor.durable.branches.tree import here
+from supervisor.durable.calls.stream import trying
+from supervisor.durable.inferred.branch_states import awaits_thread
+from supervisor.durable.inferred.watch import follow
+from supervisor.durable.journal.call import Call, Procedure, Unsure
+from supervisor.durable.values import stored_errors
+from supervisor.durable.values.losses import first_loss
+from supervisor.errors import InvalidStep, StepTimeout
+from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
+from supervisor.model.outcome import InDoubt, Outcome, is_failure
+from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.steps import Found, Waiting, inside_step
+from supervisor.runtime.causes import with_causes
+from supervisor.runtime.log import get_logger
+from supervisor.worker.frameworks import atomic_blocks
+
+if TYPE_CHECKING:
+    from supervisor.durable.calls.steps import WorkerSteps
+
+log = get_logger("worker")
+_NO_BLOCK: Final = nullcontext()
+
+
+@dataclass(slots=True)
+class StepFunction:
+    """One step with a function. The fields from `function` on are the arguments of `Job.step`."""
+
+    steps: WorkerSteps
+    call: Call
+    form: Returned
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    find: Callable[..., Any] | None
+    attempts: int
+    backoff: Backoff | BackoffFunction | None
+    timeout_s: float | None = None
+    outlives: bool = False
+    """Whether the step was cancelled, and its function goes on."""
+
+    def procedure(self) -> Procedure:
+        """Return the step's value, or raise its error."""
+        call, conductor = self.call, self.steps.conductor
+        yield from self.steps.ask(call)
+        value = None
+        while not call.delivered:
+            value = yield from self._try()
+        if call.stored.state == "failed":
+            raise self.steps.error_of(call)
+        if value is not None:
+            return value
+        try:
+            return self.form.decode(call.stored.value or "null")
+        except Unstorable as error:
+            call.step = call.stored._replace(again="answer")
+            again = f"supervisor jobs retry {self.steps.run.job.id} --from {call.label!r}"
+            unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or run it again: {again}")
+            yield conductor.stop_at(call, unfit, note=True)
+
+    def _try(self) -> Procedure:
+        """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
+        call, conductor = self.call, self.steps.conductor
+        if call.key is not None and call.key != (key := self.steps.key_of(call)):
+            yield from self._change_key(key)
+        began, finding = time.monotonic(), self.find is not None and call.in_doubt
+        call.this_try = object()
+        trying.set(call.this_try)
+        try:
+            value = (yield Invocation(self, "find", self.find, began)) if self.find is not None and finding else None
+            if value is None:
+                finding, call.in_doubt = False, True
+                if conductor.must_stop():
+                    raise Waiting
+                value = yield Invocation(self, "step", self.function, began)
+            elif isinstance(value, Found):
+                value = value.value
+        except (Exception, SystemExit) as error:
+            raised = error
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            self.steps.calls.ended(call.name, self.function, began, error)
+            if not self.outlives:
+                self.try_ended(returned=False)
+            yield conductor.give_up(call)
+            raise
+        else:
+            self.steps.calls.ended(call.name, self.function, began)
+            try:
+                value = self.returned(value, began)
+            except InvalidStep as unstorable:
+                yield conductor.stop_at(call, unstorable, note=True)
+            yield conductor.end(call)
+            return value
+        yield from self._failed(raised, began, finding=finding)
+        return None
+
+    def _change_key(self, key: str) -> Procedure:
+        """The branch took a key for the step before it was known which stored step that is."""
+        call = self.call
+        if not any(type(one) is str and one == call.key for one in self.args):
+            reason = (
+                "its key was taken before its branch had found its stored steps: call job.step_key() in its function"
+            )
+            yield self.steps.conductor.stop_at(call, Unsure(call.stored, reason))
+        self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
+        call.key = key
+
+    def try_ended(self, *, returned: bool) -> None:
+        """The function has *returned* or raised, so it writes to no stream any more."""
+        self.call.this_try = None
+        if (streams := self.steps.conductor.notes.streams) is not None:
+            streams.try_ended(self.call, returned=returned)
+
+    def returned(self, value: object, began: float) -> Any:
+        """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
+        call, ran_s = self.call, time.monotonic() - began
+        self.try_ended(returned=True)
+        try:
+            if (text := self.form.as_it_is(value)) is None:
+                try:
+                    text, value = self._stored(value, by_name=False)
+                except Unstorable:  # a model may write other fields than it reads
+                    text, value = self._stored(value, by_name=True)
+        except Unstorable as error:
+            reason = f"the function ran, but what it returned cannot be stored: {error}"
+            call.ends("begun", None, ran_s, reason)
+            call.step = call.stored._replace(again="answer")
+            raise call.unanswered(self.steps.run.job, reason) from error
+        call.ends("done", text, ran_s)
+        return value
+
+    def _stored(self, value: object, *, by_name: bool) -> tuple[str, Any]:
+        """The text of *value*, and what is read back from it. Raises Unstorable."""
+        text = self.form.encode(value, field="its value", max_bytes=self.call.max_bytes, nul=True, by_name=by_name)
+        read = self.form.decode(text)
+        if not self.call.in_series and (loss := first_loss(value, read)) is not None:
+            raise Unstorable(loss)
+        return text, read
+
+    def _failed(self, error: BaseException, began: float, *, finding: bool) -> Procedure:
+        call, conductor = self.call, self.steps.conductor
+        ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
+        self.steps.calls.ended(call.name, self.function, began, error)
+        self.try_ended(returned=False)
+        call.step = call.stored._replace(failures=call.stored.failures + counts)
+        # The other side may still be working on a call that was not answered in time.
+        least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
+        if counts and (tried := call.stored.failures % self.attempts):
+            call.ends("begun", None, ran_s, text)
+            yield conductor.pause(call, max(least_s, _wait_s(self.backoff, tried)))
+        elif finding or isinstance(error, InDoubt | InvalidStep):  # in memory, the handler would not get this error
+            call.ends("begun", None, ran_s, text if counts else None)
+            call.pause_s = least_s
+            yield conductor.stop_at(call, error, note=True)
+        else:
+            call.ends("failed", stored_errors.encode(error), ran_s, text)
+            call.error, call.pause_s = error, least_s or None
+            yield conductor.end(call)
+
+
+class Invocation(NamedTuple):
+    """Call the user's function for a step: *what* is "step", or "find" to learn whether it has happened."""
+
+    of: StepFunction
+    what: str
+    function: Callable[..., Any]
+    began: float
+
+    def in_thread(self) -> Any:
+        """Call it in the thread of its branch."""
+        call, offers = self.of.call, self.of.steps.offers
+        outer = inside_step.set(call)
+        try:
+            of_django = {block[0] for block in atomic_blocks() if block not in offers.outer_blocks}
+            with offers.traces.step(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
+                value = self.function(*self.of.args)
+                return offers.steps.await_for_thread(self._in_time(value)) if inspect.isawaitable(value) else value
+        finally:
+            inside_step.reset(outer)
+            self.of.steps.run.check_whole()
+
+    async def on_loop(self) -> Any:
+        """Call it in the task of its branch. A plain function gets a thread."""
+        call, function = self.of.call, self.function
+        outer = inside_step.set(call)
+        try:
+            with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number), self._guard(()):
+                if call.in_series and not call.only_asks and _is_async(function):
+                    return await self._in_task()
+                if self.of.timeout_s is None:
+                    return await (function(*self.of.args) if _is_async(function) else self._in_executor())
+                with self._limit():
+                    work = self._in_time(function(*self.of.args)) if _is_async(function) else self._in_executor()
+                    return await work
+        finally:
+            inside_step.reset(outer)
+            self.of.steps.run.check_whole()
+
+    def _guard(self, of_django: Collection[Any]) -> AbstractContextManager[None]:
+        """Refuse writes in the transactions around the step: the job's, and those on the connections *of_django*."""
+        run = self.of.steps.run
+        if run.ends_on is None and not of_django:
+            return _NO_BLOCK
+        return step_writes.refused(run.job.kind, self.of.call.label, run.ends_on, of_django)
+
+    def _limit(self) -> AbstractContextManager[None]:
+        return _NO_BLOCK if self.of.timeout_s is None else self._limited(self.of.timeout_s)
+
+    @contextmanager
+    def _limited(self, seconds: float) -> Iterator[None]:
+        """The try has *seconds*. Nothing interrupts a plain function, so its value counts however late it comes."""
+        call, run = self.of.call, self.of.steps.run
+        call.limit_at = time.monotonic() + seconds
+        try:
+            with self.of.steps.offers.step_limits.until(run, call.limit_at):
+                yield
+        except asyncio.CancelledError as stopped:
+            task = here()
+            by_others = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
+            if by_others or not is_out_of_time():
+                raise
+            raise too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
+
+    async def _in_time(self, work: Awaitable[Any]) -> Any:
+        """Await *work*, and cancel it when the time of the try is used up."""
+        if (seconds := self.of.timeout_s) is None:
+            return await work
+        limit = asyncio.timeout(self.of.call.limit_at - time.monotonic())
+        try:
+            async with limit:
+                return await work
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            stopped = error.__cause__ or error.__context__
+            raise too_late(self.of.call, seconds, stopped) from stopped
+
+    async def _in_task(self) -> Any:
+        """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
+        work = asyncio.Task(self.function(*self.of.args))  # past the task factory: it is no branch
+        try:
+            return await asyncio.shield(work)
+        except asyncio.CancelledError:
+            if not work.done() and not awaits_thread(work.get_coro()):
+                work.cancel()
+                return await work
+            self._outlives(work)
+            raise
+
+    async def _in_executor(self) -> Any:
+        work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
+        try:
+            value = await asyncio.shield(work)
+        except asyncio.CancelledError:
+            self._outlives(work)
+            raise
+        return await self._in_time(value) if inspect.isawaitable(value) else value
+
+    def _unless_ended(self) -> Any:
+        """Call it, unless its step was cancelled while it waited for a thread."""
+        if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
+            raise Waiting
+        value = self.function(*self.of.args)
+        self.of.steps.run.check_whole()
+        return value
+
+    def _outlives(self, work: asyncio.Future[Any]) -> None:
+        self.of.outlives = True
+        self.of.steps.conductor.outliving.add(work)
+        work.add_done_callback(self._outlived)
+
+    def _outlived(self, work: asyncio.Future[Any]) -> None:
+        """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
+        conductor = self.of.steps.conductor
+        conductor.outliving.discard(work)
+        if work.cancelled() or work.exception() is not None or self.what != "step":
+            self.of.try_ended(returned=False)
+            return
+        if inspect.iscoroutine(value := work.result()):
+            value.close()
+            self.of.try_ended(returned=False)
+            return
+        with suppress(InvalidStep):  # the step says so, and the run that needs the value stops at it
+            self.of.returned(value, self.began)
+        conductor.notes.add(self.of.call)
+        conductor.poke()
+
+
+def too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepTimeout:
+    """The error of a try that was *stopped*. Its traceback leads to the line at which the function was."""
+    trace = link = None if stopped is None else stopped.__traceback__
+    while link is not None and link.tb_next is not None:
+        if link.tb_next.tb_next is None and link.tb_next.tb_frame.f_code is follow.__code__:
+            link.tb_next = None  # that has only passed the cancellation on
+        link = link.tb_next
+    return StepTimeout(call.label, seconds).with_traceback(trace)
+
+
+def is_out_of_time() -> bool:
+    """Whether the caller is in the function or the block of a step whose `timeout` has passed."""
+    step = inside_step.get()
+    return isinstance(step, Call) and time.monotonic() >= step.limit_at
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
+        return True  # the usual case, at a third of the cost
+    return inspect.iscoroutinefunction(function)
+
+
+def _timed_out(error: BaseException) -> bool:
+    return any("Timeout" in kind.__name__ for one in with_causes(error, members=True) for kind in type(one).__mro__)
+
+
+def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
+    """The wait after so many failures of a step."""
+    if backoff is not None and not isinstance(backoff, Backoff):
+        seconds, problem = evaluate(backoff, failures)
+        if seconds is not None:
+            return seconds
+        log.warning("backoff.refused", reason=problem, did="uses the usual wait")
+        backoff = None
+    return (backoff or Backoff()).varied(failures)

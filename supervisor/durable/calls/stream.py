@@ -1,0 +1,187 @@
+"""What the steps of a run write to streams.
+
+    write --> waiting changes --soon, and before any step is stored--> the database
+    the try returns --its step is stored--> its parts are kept        it raises --> they are taken back
+    the try was cancelled, and its thread returns --> they are set aside, for a later run that takes the step's value
+
+Always true: changes are stored in their order. A try that has ended writes nothing more, so a thread that it has left
+behind cannot mix its chunks into those of the next try.
+
+Elsewhere: parts that are open when their run ends (db/schema/functions/057_steps_streams.sql); reading
+(client/streams.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from supervisor.db.queries.streams import StreamChange
+from supervisor.durable.journal.call import CANCELLED
+from supervisor.errors import InvalidJob, SupervisorError
+from supervisor.model.payload import encode_value
+from supervisor.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
+
+if TYPE_CHECKING:
+    from supervisor.durable.journal.call import Call
+    from supervisor.worker.run import Run
+    from supervisor.worker.step_store import Store
+
+trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
+"""The `Call.this_try` of the try that the caller was started in."""
+
+Refuse = Callable[[str, str], NoReturn]
+"""Halts the run, and raises InvalidStep for a step and a reason."""
+
+_MOST: Final = 2000
+_MOST_CHARS: Final = 4 * 1024 * 1024
+_APART_S: Final = 0.01
+"""Between two statements of a run, so that many runs can share the connection for steps."""
+_ENDED: Final = "this try of step {!r} has ended: wait in its function for the tasks and threads that write to streams"
+
+
+class StreamPart:
+    """What one try of a step writes to one stream. See `StreamWriter` in model/streams.py."""
+
+    def __init__(self, streams: Streams, call: Call, first: StreamChange, refuse: Refuse) -> None:
+        self.call = call
+        self.refuse = refuse
+        self.next = first
+        """Its next chunk, without the value."""
+        self.size = 0
+        self._streams = streams
+
+    def write(self, chunk: object, /) -> None:
+        """Add *chunk* to the stream."""
+        self._streams.write(self, chunk)
+
+
+class Streams:
+    """The streams of one run. Any thread may use it; only `flush` is for the event loop."""
+
+    def __init__(self, run: Run, store: Store) -> None:
+        self._run = run
+        self._store = store
+        self._lock = threading.Lock()
+        self._parts = 0
+        self._open: dict[Call, dict[str, StreamPart]] = {}
+        self._returned: dict[Call, list[StreamPart]] = {}
+        self._waiting: deque[StreamChange] = deque()
+        self._sent = 0
+        self._sending: asyncio.Task[SupervisorError | None] | None = None
+        self._follows = False
+        self._following: asyncio.Task[None] | None = None
+
+    def writer(self, call: Call, name: str, refuse: Refuse) -> StreamPart:
+        """The part that the caller's try of *call* writes to the stream *name*."""
+        with self._lock:
+            if call.this_try is None or call.this_try is not trying.get():
+                raise RuntimeError(_ENDED.format(call.label))
+            parts = self._open.setdefault(call, {})
+            if name not in parts:
+                self._parts += 1
+                first = StreamChange("chunks", self._parts, name, call.stored.name, call.stored.number)
+                parts[name] = StreamPart(self, call, first, refuse)
+            return parts[name]
+
+    def write(self, part: StreamPart, chunk: object) -> None:
+        """Add *chunk* to *part*."""
+        try:
+            text = encode_value(chunk, field="a chunk", max_bytes=MAX_CHUNK_BYTES, nul=True)
+        except InvalidJob as error:
+            part.refuse(part.call.label, f"{error.field} {error.reason}")
+        with self._lock:
+            parts = self._open.get(part.call, {}).values()
+            if part not in parts:
+                raise RuntimeError(_ENDED.format(part.call.label))
+            part.size += len(text) if text.isascii() else len(text.encode())
+            if sum(one.size for one in parts) > MAX_TRY_BYTES:
+                part.refuse(part.call.label, f"it writes more than {MAX_TRY_BYTES} bytes to streams: use several steps")
+            self._add(part.next._replace(value=text))
+            part.next = part.next._replace(before=part.next.before + 1)
+
+    def try_ended(self, call: Call, *, returned: bool) -> None:
+        """The function of *call* has *returned*, or has raised."""
+        with self._lock:
+            parts = [part for part in self._open.pop(call, {}).values() if part.size]
+            if not returned:
+                self._end(parts, "taken_back")
+            elif call.stored.seen == CANCELLED:  # the handler has gone on without it
+                self._end(parts, "set_aside")
+            elif parts:
+                self._returned[call] = parts
+
+    def stored(self, done: Iterable[Call]) -> None:
+        """The steps of these calls are stored as done."""
+        with self._lock:
+            for call in done:
+                self._end(self._returned.pop(call, ()), "kept")
+
+    def withdraw(self, name: str, number: int) -> None:
+        """Take back what a stored step has written, in whichever run."""
+        with self._lock:
+            self._add(StreamChange("withdrawn", None, None, name, number))
+
+    def restore(self, call: Call) -> None:
+        """Keep what the step of *call* has set aside in an earlier run."""
+        with self._lock:
+            self._add(StreamChange("restored", None, None, call.stored.name, call.stored.number))
+
+    def _end(self, parts: Iterable[StreamPart], what: str) -> None:
+        for part in parts:
+            self._add(StreamChange(what, part.next.nth))
+
+    def _add(self, change: StreamChange) -> None:
+        self._waiting.append(change)
+        if self._store.streams_live and not self._follows:
+            assert self._store.loop is not None
+            self._follows = True
+            self._store.loop.call_soon_threadsafe(self._begin_to_follow)
+
+    def _begin_to_follow(self) -> None:
+        self._following = asyncio.Task(self._follow())  # past the task factory: it is no branch
+
+    async def _follow(self) -> None:
+        """Store the changes as they come."""
+        while True:
+            try:
+                await self.flush()
+            except SupervisorError:
+                return  # the changes still wait, so the next step that is stored gets this error, and ends the run
+            await asyncio.sleep(_APART_S)
+            with self._lock:
+                if not self._waiting or self._run.finished:
+                    self._follows = False
+                    return
+
+    async def flush(self) -> None:
+        """Return when the changes up to now are stored. Raises as `Store.store` does."""
+        goal = self._sent + len(self._waiting)
+        while self._sent < goal and not self._run.finished:
+            if self._sending is None or self._sending.done():
+                self._sending = asyncio.Task(self._send())  # a cancellation would cost all runs their connection
+            if (error := await asyncio.shield(self._sending)) is not None:
+                raise error
+
+    async def _send(self) -> SupervisorError | None:
+        batch: list[StreamChange] = []
+        chars = 0
+        with self._lock:
+            for change in self._waiting:
+                batch.append(change)
+                chars += len(change.value or "")
+                if len(batch) == _MOST or chars > _MOST_CHARS:
+                    break
+        try:
+            await self._store.write_streams(self._run, batch)
+        except SupervisorError as error:
+            return error
+        with self._lock:
+            for _ in batch:
+                self._waiting.popleft()
+        self._sent += len(batch)
+        return None

@@ -1,0 +1,48 @@
+"""`job.undo`: a step of a follow-up that takes back a step of the job that has ended.
+
+    the function runs, as a step --> a transaction of the follow-up lets the other job forget its step
+
+Always true: the other job does not run in between. If it is retried, it waits until its follow-up is done.
+
+Elsewhere: what is forgotten (`step_undone` in db/schema/functions/062_follow_ups.sql).
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from supervisor.db.queries.follow_ups import step_undone
+from supervisor.db.statements import DEFAULT_SCHEMA
+from supervisor.model.ended import EndedStep
+from supervisor.model.steps import FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
+
+if TYPE_CHECKING:
+    from supervisor.durable.calls.steps import WorkerSteps
+
+
+def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
+    """Call *as_step* with a name, and note that *finished* is undone. On the event loop, return a coroutine."""
+    if not isinstance(finished, EndedStep):
+        steps.refuse("undo", "give one of `ended.steps` first: undo(step, function, *args)")
+    label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
+    answer = as_step(f"undo {label}")
+    ended_id = json.loads(steps.run.job.headers).get(FOLLOWS_HEADER)
+    if ended_id is None:  # a test or a person has added this job
+        return answer
+    schema = steps.offers.transactions.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
+    note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
+    if inspect.iscoroutine(answer):
+        return _after(answer, steps, f"undone {label}", note)
+    with steps.transaction(f"undone {label}") as conn:
+        conn.execute(*note)
+    return answer
+
+
+async def _after(step: Awaitable[Any], steps: WorkerSteps, name: str, note: tuple[Any, ...]) -> Any:
+    value = await step
+    async with steps.transaction(name) as conn:
+        await conn.execute(*note)
+    return value

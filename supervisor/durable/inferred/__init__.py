@@ -1,0 +1,1 @@
+"""All that is guessed about a handler that is not strict."""

@@ -1,0 +1,316 @@
+"""Whether a branch rests: it cannot go on until the journal, or another branch of its run, lets it.
+
+A branch rests if it is in a step or a wait, or if it waits for other branches: for their end, or at a lock, an event or
+a queue. It is busy if it computes, sleeps, or waits for the network or for another job. Python does not say what a task
+or a thread waits for, so this reads it from the stack.
+
+Always true: whatever is not known to rest is busy. That mistake keeps a job in its worker for a while. The other one
+would leave a branch behind.
+
+Elsewhere: what follows when all branches rest (branches/progress.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import gc
+import inspect
+import sys
+import threading
+import traceback
+from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
+from itertools import pairwise, takewhile
+from types import AsyncGeneratorType, CodeType, FrameType, FunctionType, MethodType
+from typing import Any, Final
+
+from supervisor.durable.branches.tree import Branch, Tree, is_library, lineages_of
+
+TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
+_LOCKS: Final = "supervisor.durable.inferred.locks"
+_MEETINGS: Final = {
+    "asyncio.locks": ("",),
+    _LOCKS: ("",),
+    TIME_LIMITS: ("",),
+    "asyncio.queues": ("",),
+    "asyncio.taskgroups": ("",),
+    "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),
+    "anyio": ("Event", "Lock", "Semaphore", "Condition", "TaskGroup", "TaskHandle", "MemoryObject", "UnreliableObject"),
+}
+"""Where tasks wait for each other: by module or package, how the names of these functions begin."""
+_AMONG_THEMSELVES: Final = ("pydantic_ai", "pydantic_graph")
+"""Libraries whose tasks meet only each other at such places. Others also wait there for the network."""
+_AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
+"""Modules that await a bare future only if another task of theirs completes it."""
+_IN_THREAD: Final = "run_sync_in_worker_thread"
+_TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
+
+_no_collection: Final = threading.RLock()
+
+
+class BranchStates:
+    """The branches of a run at this moment. Use it on the event loop, without an `await` in between."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+
+    @cached_property
+    def _all(self) -> list[Branch]:
+        return [one for one in (self._tree.root, *list(self._tree.others)) if not one.ended]
+
+    def busy(self) -> Iterator[Branch]:
+        """The branches that do not rest, apart from what libraries do in the background."""
+        for branch in self._all:
+            if not branch.background and not self.rests(branch) and (branch.own or branch.is_awaited):
+                yield branch
+
+    def rests(self, branch: Branch) -> bool:
+        """Whether *branch* rests."""
+        if branch.task is None:
+            return branch.call is not None or self._thread_rests(branch)
+        if branch.awaits is None or branch.awaits.done():
+            return False
+        return branch.call is not None or self._task_rests(branch)
+
+    def may_look(self, branch: Branch) -> bool:
+        """Whether *branch* goes on by itself. Quicker than `rests`: it does not ask for whom a task waits."""
+        if branch.task is None or branch.call is not None:
+            return not self.rests(branch)
+        if branch.awaits is None or isinstance(branch.awaits, asyncio.Task) or hasattr(branch.awaits, "_children"):
+            return False
+        stack = self._stack(branch)
+        if not stack or stack[-1].f_code.co_name == _IN_THREAD:
+            return False
+        return not _is_meeting(stack[-1]) and not self._of_the_run(branch.awaits)
+
+    def condition_of(self, branch: Branch) -> tuple[threading.Condition, Any] | None:
+        """The condition at which the thread *branch* waits without a time limit, and its own lock there."""
+        frame = self._frames.get(branch.thread or 0)
+        if branch.task is not None or branch.call is not None or frame is None or not self._thread_rests(branch):
+            return None
+        return (frame.f_locals["self"], frame.f_locals["waiter"]) if frame.f_code.co_name == "wait" else None
+
+    def leading_to(self, name: str) -> Branch | None:
+        """The branch *name*, or else the one that is to start it."""
+        return next(filter(None, map(self._tree.holder, lineages_of(name))), None)
+
+    def queued(self, name: str, *, for_items: bool = True) -> bool:
+        """Whether the branch *name*, or the one that is to start it, waits for its turn at a lock or a pool.
+
+        Args:
+            for_items: Whether waiting at a queue counts too.
+        """
+        branch = self.leading_to(name)
+        if branch is None or branch.call is not None:
+            return False
+        if branch.pool is not None and branch.thread is None:
+            return True
+        places = (*_TURNS, "Queue.get") if for_items else _TURNS
+        return self.at_plain_lock(branch) or any(one.f_code.co_qualname in places for one in self._stack(branch)[-3:])
+
+    def at_plain_lock(self, branch: Branch) -> bool:
+        """Whether the thread *branch* seems to wait for a `threading.Lock`. That has no frame, and names no owner."""
+        frame = self._frames.get(branch.thread or 0) if branch.task is None and branch.call is None else None
+        if frame is None or is_library(frame.f_globals, self._tree.package):
+            return False
+        return frame.f_lasti in _lock_calls(frame.f_code)
+
+    def goes_to_lock(self, branch: Branch) -> bool:
+        """Whether the thread *branch* has asked for a lock, and neither has it nor waits for it yet."""
+        wrapped = any(one.f_globals.get("__name__") == _LOCKS for one in self._stack(branch))
+        return wrapped and not self.rests(branch)
+
+    def has_literal(self, branch: Branch, text: str) -> bool:
+        """Whether *text* stands as it is in the code that *branch* runs. Then it was not made from an item."""
+        return any(text in frame.f_code.co_consts for frame in self._stack(branch))
+
+    def others_have_literal(self, branch: Branch, text: str) -> bool:
+        """Whether `has_literal` holds for a branch beside *branch*."""
+        return any(one.own and one is not branch and self.has_literal(one, text) for one in self._all)
+
+    def sleeps(self, branch: Branch) -> bool:
+        """Whether *branch* may be asleep. A thread does not show that, because `time.sleep` has no frame."""
+        stack = self._stack(branch)
+        if branch.task is None:
+            return branch.pool is None
+        return bool(stack) and stack[-1].f_code is asyncio.sleep.__code__
+
+    def where(self, branch: Branch) -> str:
+        """The line of the application's code at which *branch* is."""
+        stack = self._stack(branch)
+        own = [frame for frame in stack if not is_library(frame.f_globals, self._tree.package)] or stack
+        return f"{own[-1].f_code.co_filename}:{own[-1].f_lineno}" if own else branch.lineage.name
+
+    def _stack(self, branch: Branch) -> list[FrameType]:
+        """The frames of *branch*, the innermost last."""
+        if branch.task is not None:
+            return coroutine_frames(branch.coroutine)
+        innermost = self._frames.get(branch.thread or 0)
+        return [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
+
+    # ---- tasks
+
+    def _task_rests(self, branch: Branch) -> bool:
+        if self._of_the_run(branch.awaits):
+            return True
+        stack = self._stack(branch)
+        if stack and stack[-1].f_globals.get("__name__") in _AT_FUTURES:
+            return True
+        if stack and stack[-1].f_code.co_name == _IN_THREAD:  # anyio has threads of its own
+            return self._lent_threads <= sum(one.is_stranger for one in self._all)
+        if not stack or not _is_meeting(stack[-1]):
+            return False
+        caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
+        if caller is not None and is_library(caller.f_globals, self._tree.package):
+            return str(caller.f_globals["__name__"]).partition(".")[0] in _AMONG_THEMSELVES
+        name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
+        if name in _TURNS:  # other jobs may share it
+            return id(local["self"]) in self._held
+        if name in ("_wait", "wait_for", "_cancel_and_wait"):
+            waited = local["fs"] if name == "_wait" else [local["fut"]]
+            return all(one.done() or self._of_the_run(one) for one in waited)
+        return True
+
+    def _of_the_run(self, future: Any) -> bool:
+        """Whether only branches can complete *future*."""
+        if isinstance(future, asyncio.Task):
+            return future in self._tasks
+        if (children := getattr(future, "_children", None)) is not None:
+            open_ = [one for one in children if not one.done()]
+            return bool(open_) and all(self._of_the_run(one) for one in open_)
+        for callback, _ in getattr(future, "_callbacks", None) or ():
+            name = getattr(callback, "__qualname__", "")
+            if name.startswith("shield.") and (inner := inspect.getclosurevars(callback).nonlocals.get("inner")):
+                return not inner.done() and self._of_the_run(inner)
+            if name.startswith("_chain_future."):  # run_in_executor
+                work = inspect.getclosurevars(callback).nonlocals.get("source")
+                return any(one.work is work for one in self._all if one.pool is not None)
+        return False
+
+    @cached_property
+    def _tasks(self) -> set[asyncio.Task[Any]]:
+        return {one.task for one in self._all if one.task is not None}
+
+    @cached_property
+    def _lent_threads(self) -> int:
+        stacks = (self._stack(one) for one in self._all if one.task is not None and one.call is None)
+        return sum(bool(stack) and stack[-1].f_code.co_name == _IN_THREAD for stack in stacks)
+
+    @cached_property
+    def _held(self) -> set[int]:
+        """The ids of the objects in whose `async with` block a branch is, or that one in a call may `release`."""
+        found = [one for branch in self._all for link in _chain(branch.coroutine) for one in _entered(link)]
+        frames = (frame for branch in self._all if branch.call is not None for frame in self._stack(branch))
+        found += [one for frame in frames if "release" in frame.f_code.co_names for one in frame.f_locals.values()]
+        return {id(getattr(one, "_lock", None) if type(one) is asyncio.Condition else one) for one in found}
+
+    # ---- threads
+
+    def _thread_rests(self, branch: Branch) -> bool:
+        if branch.thread is None:  # it waits for a thread of its pool
+            taken = self._pools[branch.pool]
+            return branch.pool is not None and taken >= getattr(branch.pool, "_max_workers", taken + 1)
+        frame = self._frames.get(branch.thread)
+        if frame is None or frame.f_globals is not vars(threading) or branch.thread in self._tree.asking:
+            return False
+        name, local = frame.f_code.co_qualname, frame.f_locals
+        if local.get("timeout") not in (None, -1):
+            return False
+        if name == "Condition.wait":
+            if any(one.f_code.co_qualname == "Thread.start" for one in self._stack(branch)[-3:]):
+                return False  # the new thread lets it go on. Until then it has this thread's id for Python 3.11
+            return local.get("waiter") in local["self"]._waiters  # one that is notified has left this list
+        return name in ("Thread.join", "Thread._wait_for_tstate_lock") and local["self"].ident in self._threads
+
+    @cached_property
+    def _frames(self) -> dict[int, FrameType]:
+        return current_frames()
+
+    @cached_property
+    def _threads(self) -> set[int | None]:
+        return {one.thread for one in self._all}
+
+    @cached_property
+    def _pools(self) -> Counter[Any]:
+        return Counter(one.pool for one in self._all if one.thread is not None)
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread.
+
+    Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
+    thread run that starts or ends, both wait for ever.
+    """
+    with _no_collection:
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return sys._current_frames()
+        finally:
+            if collects:
+                gc.enable()
+
+
+def coroutine_frames(coroutine: Any) -> list[FrameType]:
+    """The frames of the suspended *coroutine* and of those that it awaits, the innermost last."""
+    return [frame for link in _chain(coroutine) if (frame := _frame(link)) is not None]
+
+
+def awaits_thread(coroutine: Any) -> bool:
+    """Whether the suspended *coroutine* waits for a thread of anyio."""
+    return any((frame := _frame(link)) and frame.f_code.co_name == _IN_THREAD for link in _chain(coroutine))
+
+
+def _is_meeting(frame: FrameType) -> bool:
+    module = str(frame.f_globals.get("__name__"))
+    starts = _MEETINGS.get(module) or _MEETINGS.get(module.partition(".")[0], ())
+    return frame.f_code.co_qualname.startswith(starts)
+
+
+@lru_cache(256)
+def _lock_calls(code: CodeType) -> frozenset[int]:
+    """The offsets in *code* at which it enters a `with` block, or calls `acquire()`."""
+    steps = [one for one in dis.get_instructions(code) if one.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
+    found = {one.offset for one in steps if one.opname == "BEFORE_WITH"}
+    for index, one in enumerate(steps):
+        if one.opname == "LOAD_SPECIAL":  # since Python 3.14
+            loads = one.argrepr == "__enter__"
+        else:
+            loads = one.opname in ("LOAD_METHOD", "LOAD_ATTR") and one.argval == "acquire"
+        if loads:
+            calls = takewhile(lambda after: after.opname in ("PRECALL", "CALL"), steps[index + 1 : index + 3])
+            found.update(call.offset for call in calls)
+    return frozenset(found)
+
+
+def _entered(link: Any) -> Iterator[Any]:
+    """The objects in whose `async with` block the coroutine *link* is. Their `__aexit__` is on its stack."""
+    if (frame := _frame(link)) is None:
+        return
+    found = [
+        one.__self__ if type(one) is MethodType else after  # since Python 3.14, the object follows the function
+        for one, after in pairwise([*gc.get_referents(link), *gc.get_referents(frame), None])
+        if type(one) in (MethodType, FunctionType) and getattr(one, "__name__", "") == "__aexit__"
+    ]
+    inner = _frame(getattr(link, "cr_await", None))
+    entering = inner.f_locals.get("self") if inner is not None and inner.f_code.co_name == "__aenter__" else None
+    yield from (one for one in found if one is not entering)
+
+
+def _chain(link: Any) -> Iterator[Any]:
+    """A suspended coroutine, the one that it awaits, and so on."""
+    while link is not None:
+        if type(link).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
+            link = next((one for one in gc.get_referents(link) if _frame(one) is not None), None)
+            continue
+        yield link
+        if isinstance(link, AsyncGeneratorType):
+            link = link.ag_await
+        else:
+            link = getattr(link, "cr_await", None) or getattr(link, "gi_yieldfrom", None)
+
+
+def _frame(link: Any) -> FrameType | None:
+    return getattr(link, "cr_frame", None) or getattr(link, "ag_frame", None) or getattr(link, "gi_frame", None)

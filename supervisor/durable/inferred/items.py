@@ -1,0 +1,81 @@
+"""Which item a call without arguments is for: a transaction, a sleep, or a wait for a signal.
+
+If the workers of a pool get other items in a later run, only their variables tell whose stored step is whose. So such a
+call has a digest of these: in each function of the application that leads to it, the variables of the loops around
+it, what was taken from a queue, and the parameters that may be ids.
+
+Always true: this digest only chooses among calls that could take a stored step without it too, or stops the job.
+
+Elsewhere: digests (journal/origin.py); how they are compared (journal/journal.py).
+"""
+
+from __future__ import annotations
+
+import dis
+import sys
+from collections.abc import Iterator
+from enum import Enum
+from functools import lru_cache
+from types import CodeType, FrameType
+from typing import Final
+from uuid import UUID
+
+from supervisor.durable.branches.tree import is_library
+from supervisor.durable.journal.origin import NO_DIGEST, digest_of
+
+_IDS: Final = (str, int, UUID, Enum)
+_LOOPS: Final = ("FOR_ITER", "GET_ANEXT")
+_TAKES: Final = ("get", "get_nowait", "pop", "popleft")
+_OURS: Final = tuple(f"supervisor.{name}." for name in ("durable", "worker", "inline", "testing", "model"))
+
+
+def digest_of_item(salt: int, package: str) -> str:
+    """The digest for a call that the caller is about to make. *package* is that of the handler."""
+    values: list[object] = []
+    for frame in _frames(package):
+        code, local = frame.f_code, frame.f_locals
+        parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        values += [local[name] for name in parameters if isinstance(local.get(name), _IDS)]
+        values += [local.get(name) for name, lines in _item_variables(code) if frame.f_lineno in lines]
+    return f"{NO_DIGEST}.{digest_of(salt, tuple(values)).partition('.')[0].rstrip('?')}." if values else NO_DIGEST
+
+
+def _frames(package: str) -> Iterator[FrameType]:
+    """The frames of the application, up to where the branch has begun."""
+    frame: FrameType | None = sys._getframe()
+    outside = False
+    while frame is not None:
+        if not str(frame.f_globals.get("__name__")).startswith(_OURS):
+            outside = True
+            if not is_library(frame.f_globals, package):
+                yield frame
+        elif outside:
+            return
+        frame = frame.f_back
+
+
+@lru_cache(1024)
+def _item_variables(code: CodeType) -> list[tuple[str, range]]:
+    """The variables of *code* that hold an item, each with the lines in which it does."""
+    steps = [one for one in dis.get_instructions(code) if one.opname not in ("EXTENDED_ARG", "PRECALL")]
+    lines = [(one.positions and one.positions.lineno) or 0 for one in steps]
+    found = []
+    for index, one in enumerate(steps):
+        takes = one.opname in ("LOAD_METHOD", "LOAD_ATTR") and one.argval in _TAKES
+        if one.opname in _LOOPS or (takes and (steps[index + 1].opname, steps[index + 1].arg) == ("CALL", 0)):
+            end = one.argval if one.opname == "FOR_ITER" else sys.maxsize
+            last = max(line for other, line in zip(steps[index:], lines[index:], strict=True) if other.offset < end)
+            found += [(name, range(lines[index], last + 1)) for name in _stored(steps[index:], lines[index:])]
+    return found
+
+
+def _stored(steps: list[dis.Instruction], lines: list[int]) -> Iterator[str]:
+    """The variables that the first assignment among *steps* sets, if it is in the first line."""
+    begun = False
+    for one, line in zip(steps, lines, strict=True):
+        if one.opname.startswith(("STORE_FAST", "STORE_DEREF")) and line == lines[0]:
+            begun = True
+            names = (one.argval,) if isinstance(one.argval, str) else one.argval  # two at once, since Python 3.13
+            yield from names[: one.opname.count("STORE")]
+        elif (begun and one.opname != "UNPACK_SEQUENCE") or line > lines[0]:
+            return

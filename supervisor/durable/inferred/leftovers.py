@@ -1,0 +1,88 @@
+"""Whether a branch that its handler has left behind is on its way to a step, as far as its code shows.
+
+A handler that has asked for no step ends when it returns, whatever tasks it has left. It must not pay for waiting, so
+only such a branch holds it. One that is overlooked is told at its step that it is too late (calls/steps.py).
+
+Elsewhere: what then becomes of the branch (branches/ending.py).
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import pairwise
+from types import CodeType, FunctionType, MethodType
+from typing import Any, Final, NamedTuple
+
+from supervisor.durable.branches.tree import Branch, is_library
+
+_ASKS: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "wait_for", "wait_for_first", "gather"))
+_MOST_FUNCTIONS: Final = 200
+
+
+class _Reading(NamedTuple):
+    """What a function and its inner functions mention."""
+
+    names: frozenset[str]
+    asked: frozenset[str]
+    """The variables and attributes on which they use a method that `Job` has for steps."""
+
+
+def heads_for_a_step(branch: Branch) -> bool:
+    """Whether the function of *branch*, or one of the application that it mentions, asks a job for a step."""
+    if not branch.own:
+        return False
+    frame = getattr(branch.coroutine, "cr_frame", None)
+    left = [*_functions(branch.function)] if frame is None else [(frame.f_code, frame.f_globals, frame.f_locals)]
+    read: set[CodeType] = set()
+    while left and len(read) < _MOST_FUNCTIONS:
+        code, module, variables = left.pop()
+        if code in read or (read and is_library(module, branch.tree.package)):
+            continue
+        read.add(code)
+        names, asked = _reading(code)
+        if any(branch.knows_job or "job" in one for one in asked if not inspect.ismodule(variables.get(one))):
+            return True
+        known = [*variables.values(), *(module[name] for name in names if name in module)]
+        left += [function for one in (*known, *_attributes(known, names)) for function in _functions(one)]
+    return False
+
+
+@lru_cache(1024)
+def _reading(code: CodeType) -> _Reading:
+    inner = [_reading(one) for one in code.co_consts if isinstance(one, CodeType)]
+    steps = (one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG")
+    asked = frozenset(
+        str(before.argval[-1] if isinstance(before.argval, tuple) else before.argval)  # 3.13 loads two at once
+        for before, one in pairwise(steps)
+        if one.opname in ("LOAD_METHOD", "LOAD_ATTR") and one.argval in _ASKS and before.opname != "LOAD_GLOBAL"
+    )
+    return _Reading(
+        frozenset(code.co_names).union(*(one.names for one in inner)), asked.union(*(one.asked for one in inner))
+    )
+
+
+def _attributes(holders: Iterable[object], names: frozenset[str]) -> Iterator[object]:
+    return (inspect.getattr_static(holder, name, None) for holder in holders for name in names)
+
+
+def _functions(one: object) -> Iterator[tuple[CodeType, Mapping[str, Any], Mapping[str, Any]]]:
+    """The code, the globals and the known variables of what a call of *one* runs. No code of the application is run."""
+    given: list[object] = []
+    while type(one) in (partial, MethodType, staticmethod, classmethod):
+        wrapper: Any = one
+        given += [*wrapper.args, *wrapper.keywords.values()] if type(one) is partial else []
+        given += [wrapper.__self__] if type(one) is MethodType else []
+        one = wrapper.func if type(one) is partial else wrapper.__func__
+    if type(one) is FunctionType:
+        variables = {str(place): value for place, value in enumerate(given)}
+        for name, cell in zip(one.__code__.co_freevars, one.__closure__ or (), strict=True):
+            with suppress(ValueError):  # it has no value yet
+                variables[name] = cell.cell_contents
+        yield one.__code__, one.__globals__, variables
+        yield from _functions(vars(one).get("__wrapped__"))
+    for argument in given:  # asyncio.to_thread passes its function so
+        yield from _functions(argument)

@@ -1,0 +1,102 @@
+"""Steps that release 0.2.0 has stored. They have no origin: the uses of a name are numbered as they were reached.
+
+Always true: such a step is given to the call with its number only if that order cannot have changed, or if it makes no
+difference. Otherwise the job stops.
+
+Elsewhere: all other steps (journal/journal.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.branches.tree import Branch, Tree, upwards
+from supervisor.durable.journal.call import Call, Unsure
+
+
+class NumberedSteps:
+    """The steps without an origin, among all *steps* of a job."""
+
+    def __init__(self, tree: Tree, steps: Sequence[StoredStep]) -> None:
+        self._tree = tree
+        self._taken = {(step.name, step.number) for step in steps}
+        self._by_name: dict[str, dict[int, StoredStep]] = {}
+        for step in steps:
+            if step.origin is None:
+                self._by_name.setdefault(step.name, {})[step.number] = step
+        self._last_place = max(step.place for step in steps if step.origin is None)
+        self._numbers: dict[Call, int] = {}
+        self._left = {(step.name, step.number) for step in steps if step.origin is None and step.state == "done"}
+        self._uses: Counter[str] = Counter()
+        self._users: defaultdict[str, set[Branch]] = defaultdict(set)
+
+    def rename(self, renames: Mapping[str, str]) -> None:
+        """Let calls get the steps that are stored under their former names."""
+        for former, name in renames.items():
+            if former in self._by_name and name in self._by_name:
+                stored = next(iter(self._by_name[former].values()))
+                raise Unsure(stored, f"another stored step is called {name!r} too: give each a name of its own")
+            if former in self._by_name:
+                self._by_name[name] = self._by_name.pop(former)
+
+    def count(self, call: Call) -> bool:
+        """Give *call* its number, also if it has a step with an origin. False if it needs none, or has one already."""
+        if call.family not in self._by_name or call in self._numbers:
+            return False
+        users = self._users[call.family]
+        users.add(call.branch)
+        self._uses[call.family] += 1
+        self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.family]
+        return True
+
+    def claim(self, call: Call) -> StoredStep | None:
+        """The step that has the number of *call*; None if there is none. Raises Unsure."""
+        steps, users, number = self._by_name[call.family], self._users[call.family], self._numbers[call]
+        step = steps.get(number)
+        if step is not None:
+            self._left.discard((step.name, number))
+        if len(users) > 1 and not call.waits and self._races(call):
+            done = [one.value for one in steps.values() if one.state == "done"]
+            if step is None or step.state != "done" or len(set(done)) > 1:
+                raise Unsure(
+                    next(iter(steps.values())),
+                    "several branches use this name, and release 0.2.0 has not stored which use was whose",
+                )
+        if any((one.own or one.pool) and not one.serves for one in list(self._tree.others)):
+            return step
+        if step is None and call.kind == "transaction" and number < max(steps):
+            raise Unsure(
+                steps[min(later for later in steps if later > number)],
+                "the use of this name before it was rolled back, and release 0.2.0 has not stored the error",
+            )
+        if step is not None and step.state == "begun" and step.failures and step.place < self._last_place:
+            call.handled = True  # the handler went on after the error
+            return step._replace(state="failed")
+        return step
+
+    @property
+    def has_left(self) -> bool:
+        """Whether some that are done were not claimed."""
+        return bool(self._left)
+
+    def _races(self, call: Call) -> bool:
+        """Whether another branch may have come to the name of *call* before or after it, by chance."""
+        if call.lineage.calls == 1 and not self._tree.strayed and call.branch.task is not None:
+            return False  # tasks begin in the order in which they were made
+        others = self._users[call.family] - {call.branch}
+        return any(not one.ended or one.ended_at > call.branch.began_at for one in others)
+
+    def free_number(self, call: Call) -> int | None:
+        """The number of *call*, if a run that died has left it out."""
+        number = self._numbers.get(call)
+        if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.family]):
+            return None
+        return number
+
+
+def refuse_under_time_limit(call: Call, timers: Iterable[Call]) -> None:
+    """Raise Unsure if the new *call* comes before stored steps, and one of the open *timers* may have cancelled it."""
+    if any(one.branch in upwards(call.receiver) for one in timers):
+        raise Unsure(call.stored, "release 0.2.0 went on without it, and has not stored whether its time limit fired")

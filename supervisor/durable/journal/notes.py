@@ -1,0 +1,86 @@
+"""What a run has still to store about its calls. Only the latest state of each is sent.
+
+Elsewhere: when that is sent (branches/conductor.py); sending it (worker/step_store.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from typing import TYPE_CHECKING, Final
+
+from supervisor.db.queries.steps import StepNote
+from supervisor.durable.calls.stream import Streams
+
+if TYPE_CHECKING:
+    from supervisor.durable.journal.call import Call
+    from supervisor.worker.run import Run
+    from supervisor.worker.step_store import Store
+
+_OPENING: Final = threading.Lock()
+
+
+class Notes:
+    """The calls whose `step` differs from what is stored. True if one of them cannot wait."""
+
+    streams: Streams | None = None
+    """What the run has written. That is stored before the steps, so the text of a stored step is complete."""
+
+    def __init__(self, run: Run, store: Store) -> None:
+        self._run = run
+        self._store = store
+        self._calls: dict[Call, None] = {}
+        self._urgent = False
+
+    def __bool__(self) -> bool:
+        return self._urgent
+
+    @property
+    def empty(self) -> bool:
+        """Whether all is stored."""
+        return not self._calls
+
+    def opened_streams(self) -> Streams:
+        """The streams of the run. Any thread may be the first to ask."""
+        with _OPENING:
+            streams = self.streams = self.streams or Streams(self._run, self._store)
+        return streams
+
+    def add(self, call: Call) -> None:
+        """Store *call* with the next `flush`. One that only orders events can wait until a step follows from it."""
+        call.has_row = True
+        self._calls[call] = None
+        self._urgent = self._urgent or call.is_action or call.cancelled_at is not None
+
+    def of(self, call: Call) -> StepNote:
+        """The note about *call*. The end of a try is in one note only."""
+        job, step = self._run.job, call.stored
+        pause_s = call.pause_s if call.pause_s is not None or step.state != "failed" else step.left_s
+        note = tuple.__new__(StepNote, (job.id, job.token, step, call.error_text, call.ran_s, pause_s))
+        call.ran_s = call.error_text = None
+        return note
+
+    async def flush(self) -> None:
+        """Store them all in one transaction. Raises as `Store.store` does."""
+        calls, self._calls, self._urgent = self._calls, {}, False
+        if not calls or self._run.finished:
+            return
+        if self.streams is None:
+            await self._store.store(self._run, [self.of(call) for call in calls])
+        else:
+            await self._store_behind(self.streams, calls)
+
+    async def _store_behind(self, streams: Streams, calls: dict[Call, None]) -> None:
+        """Store *calls* as they are now: one that ends meanwhile may have written more than is flushed."""
+        notes = [self.of(call) for call in calls]
+        cancelled = None
+        while True:
+            try:
+                await streams.flush()
+                break
+            except asyncio.CancelledError as error:  # as in `Store.store`: the steps have happened, and must be stored
+                cancelled = error
+        await self._store.store(self._run, notes)
+        streams.stored(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
+        if cancelled is not None:
+            raise cancelled

@@ -1,0 +1,386 @@
+"""An error that a handler has caught, as JSON, and as the same error again in a later run.
+
+    error --encode--> {"classes": [...], "errors": [...]} --decode--> error
+
+The first of the errors is the one that was raised. They refer to each other by number: causes, members of groups,
+attributes. An error is made again without its `__init__`, and gets the arguments and attributes that it had.
+
+Always true: what a handler does with the error gives what it gave in the first run, or calls `refuse`. Tracebacks are
+not kept. Nothing is imported or unpickled.
+
+Elsewhere: values (stored_values.py); finding classes (stored_classes.py); errors of release 0.2.0 (error_texts.py).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import zlib
+from contextlib import suppress
+from itertools import product
+from types import FunctionType
+from typing import Any, Final
+
+from supervisor.durable.values.error_texts import FROM_TEXT, from_text
+from supervisor.durable.values.stand_ins import NotKept, Refuse, not_kept, probing
+from supervisor.durable.values.stored_classes import MADE_UP, blank, find_class, full_name, set_state, state_of
+from supervisor.durable.values.stored_values import Full, ValueReader, ValueWriter
+
+__all__ = ["MAX_BYTES", "decode", "encode", "from_text"]
+
+MAX_BYTES: Final = 64 * 1024
+
+_CHANGED: Final = '{"changed":'
+_FORMAT: Final = 1
+_LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
+"""The room of one value. Each is tried in turn, so the largest values are given up first."""
+_MAX_LINKS: Final = 50
+_PYDANTIC: Final = "pydantic_core._pydantic_core:ValidationError"
+_BASE: Final = vars(BaseException)  # its fields, past the properties and the __setattr__ of subclasses
+_LINKS: Final = ("__cause__", "__context__")
+
+# PostgreSQL cannot read JSON's escapes of NUL and of lone surrogates, nor any above ASCII in a SQL_ASCII database.
+_TO_ESCAPE: Final = re.compile(r"\\\\|\\u0000|[^\x00-\x7d]")
+_ESCAPED: Final = re.compile(r"~([0-9a-f]+);")
+
+
+def encode(error: BaseException) -> str:
+    """Return *error* as JSON: ASCII, at most MAX_BYTES long. Never raises; what does not fit is refused later."""
+    why = "it is too large"
+    with probing():
+        for limit in _LIMITS:
+            try:
+                text = _TO_ESCAPE.sub(_escape, _Encoder(limit).text(error))
+            except Full:
+                continue
+            except BaseException as broken:
+                why = f"reading it raised {type(broken).__name__[:100]}"
+                break
+            if len(text) <= MAX_BYTES:
+                return text
+    lost = {"format": _FORMAT, "lost": f"the step's {type(error).__name__[:100]} ({why})"}
+    return _TO_ESCAPE.sub(_escape, json.dumps(lost, ensure_ascii=False))
+
+
+def with_changes(text: str, names: list[str]) -> str:
+    """Add to the *text* of an error the *names* of the variables that a block had changed before it raised."""
+    return f"{_CHANGED}{json.dumps(names)},{text[1:]}" if names else text
+
+
+def changed_before(text: str | None) -> list[str]:
+    """The names that `with_changes` has added to *text*."""
+    if text is None or not text.startswith(_CHANGED):
+        return []
+    names: list[str] = json.JSONDecoder().raw_decode(text, len(_CHANGED))[0]
+    return names
+
+
+def decode(text: str, refuse: Refuse) -> BaseException:
+    """Return the error that `encode` has made *text* of.
+
+    Args:
+        refuse: Stops the job with a reason. It is called now if the error cannot be made again with its message, and
+            later if the handler uses a part that was not kept.
+    """
+    try:
+        with probing():
+            stored = json.loads(_ESCAPED.sub(lambda match: chr(int(match[1], 16)), text), strict=False)
+            if stored["format"] != _FORMAT:
+                raise NotKept("the step's error, which a newer release has stored,")
+            if "lost" in stored:
+                raise NotKept(stored["lost"])
+            return _Decoder(stored, refuse).error()
+    except NotKept as lost:
+        what = str(lost)
+    except Exception as broken:
+        what = f"the step's error (making it again raised {type(broken).__name__})"
+    not_kept(refuse, what)
+
+
+def _escape(match: re.Match[str]) -> str:
+    found = match[0]
+    return found if found == "\\\\" else f"~{ord(found) if len(found) == 1 else 0:x};"
+
+
+def _message(error: BaseException) -> str | None:
+    try:
+        return str.__str__(str(error))
+    except BaseException:  # it raises in later runs too
+        return None
+
+
+def _digest(message: str) -> int:
+    return zlib.crc32(message.encode(errors="surrogatepass"))
+
+
+class _Encoder:
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._values = ValueWriter(limit, self._place)
+        self._errors: list[tuple[BaseException, int]] = []  # each with its distance from the first
+        self._places: dict[int, int] = {}
+        self._distance = 0
+        self._classes: dict[type, int] = {}
+        self._described: list[dict[str, Any]] = []
+
+    def text(self, first: BaseException) -> str:
+        self._place(first)
+        errors = []
+        for error, self._distance in self._errors:  # noqa: B020  # the list grows meanwhile
+            errors.append(self._error(error))
+        stored = {"format": _FORMAT, "classes": self._described, "errors": errors}
+        text = json.dumps(stored, ensure_ascii=False, separators=(",", ":"))
+        if len(text) > MAX_BYTES:
+            raise Full
+        return text
+
+    def _place(self, error: BaseException) -> int:
+        if id(error) not in self._places:
+            if len(self._errors) > MAX_BYTES // 20:
+                raise Full
+            self._places[id(error)] = len(self._errors)
+            self._errors.append((error, self._distance + 1))
+        return self._places[id(error)]
+
+    def _class(self, kind: type) -> int:
+        """Return the number of *kind*. Its description suffices for a stand-in, should it not be loaded."""
+        if kind not in self._classes:
+            described: dict[str, Any] = {"name": full_name(kind)}
+            if kind.__module__ != "builtins" or getattr(sys.modules["builtins"], kind.__name__, None) is not kind:
+                described["bases"] = [self._class(base) for base in kind.__bases__]
+                public = {name: item for name, item in vars(kind).items() if not name.startswith("_")}
+                constants = {name: item for name, item in public.items() if type(item) in (str, int, bool, type(None))}
+                described["constants"] = {name: self._values.field(item, name) for name, item in constants.items()}
+                described["others"] = [name for name in public if name not in constants]
+                if "__getattr__" in vars(kind):  # any name may be an attribute
+                    described["open"] = True
+            self._classes[kind] = len(self._described)
+            self._described.append(described)
+        return self._classes[kind]
+
+    def _error(self, error: BaseException) -> dict[str, Any]:
+        kind, values = type(error), self._values
+        if kind is _Cut:
+            return {"cut": True}
+        if text := vars(kind).get(FROM_TEXT):
+            return {"text": text}
+        message, args, state = _message(error), _BASE["args"].__get__(error), state_of(error)
+        state.pop(MADE_UP, None)
+        values.message, values.quotes = message or "", True
+        stored: dict[str, Any] = {"class": self._class(kind), "args": [values.field(arg) for arg in args]}
+        if message is None or stored["args"] != [message]:
+            fits = message is not None and (len(message) <= self._limit or full_name(kind) == _PYDANTIC)
+            stored["message"] = message if fits else None
+            if message is not None and not fits:
+                stored["digest"] = _digest(message)
+        if issubclass(kind, BaseExceptionGroup):
+            members = vars(BaseExceptionGroup)["exceptions"].__get__(error)
+            stored["group"] = [str(state.pop("message"))[:MAX_BYTES], *map(self._place, members)]
+            del state["exceptions"]
+        elif issubclass(kind, OSError):
+            stored |= _os_error(error, args, state)
+        values.quotes = isinstance(kind.__str__, FunctionType) and not hasattr(kind, "_sql_message")
+        if full_name(kind) == _PYDANTIC:
+            stored["pydantic"] = self._validation(error)
+        if state:
+            # SQLAlchemy's parameters, and the object that lacked an attribute, may be anything.
+            closed = {"params"} if "statement" in state else {"obj"} if issubclass(kind, AttributeError) else set()
+            stored["state"] = {
+                name: values.withheld(item) if name in closed and item is not None else values.field(item, name)
+                for name, item in state.items()
+                if not (name == "_sql_message" and callable(item))
+            }
+        for link in _LINKS:
+            if (linked := _BASE[link].__get__(error)) is not None:
+                near = self._distance <= _MAX_LINKS or id(linked) in self._places
+                stored[link] = self._place(linked if near else _Cut())
+        if _BASE["__suppress_context__"].__get__(error):
+            stored["suppress"] = True
+        return stored
+
+    def _validation(self, error: Any) -> list[Any]:
+        """pydantic's ValidationError has no attributes: it is made from its title and its lines."""
+        values, lines = self._values, []
+        shown = re.findall(r"\[type=[^,\n]*, input_value=(.*), input_type=[^\n]*\]$", values.message, re.MULTILINE)
+        for number, line in enumerate(error.errors()):
+            before = values.stand_ins
+            given = values.field(line["input"], str(line["loc"][-1]) if line["loc"] else "")
+            if values.stand_ins != before or not shown:  # the model may hide its input
+                given = values.withheld(line["input"], shown[number] if number < len(shown) else None)
+            custom = None if "url" in line else line["msg"]
+            lines.append([line["type"], list(line["loc"]), given, values.field(line.get("ctx")), custom])
+        return [error.title, lines]
+
+
+def _os_error(error: Any, args: tuple[Any, ...], state: dict[str, Any]) -> dict[str, Any]:
+    if len(args) > 1 and ("errno" in state or "strerror" in state or args[0] is args[1] is None):
+        state |= {name: state.get(name) for name in ("errno", "strerror")}  # here None was given, and is printed
+    with suppress(AttributeError):
+        return {"written": vars(OSError)["characters_written"].__get__(error)}
+    return {}
+
+
+class _Cut(Exception):
+    """Ends a chain of causes that was too long."""
+
+    def __getattribute__(self, name: str) -> Any:
+        not_kept(_BASE["args"].__get__(self)[0], f"a cause of the step's error beyond the first {_MAX_LINKS}")
+
+    def __str__(self) -> str:
+        return str(self.args)
+
+
+class _Decoder:
+    def __init__(self, stored: dict[str, Any], refuse: Refuse) -> None:
+        self._stored: list[dict[str, Any]] = stored["errors"]
+        self._described: list[dict[str, Any]] = stored["classes"]
+        self._refuse = refuse
+        self._values = ValueReader(refuse, self._blank)
+        self._classes: dict[int, type] = {}
+        self._errors: dict[int, BaseException] = {}
+
+    def error(self) -> BaseException:
+        whole = [(self._blank(number), stored) for number, stored in enumerate(self._stored) if "class" in stored]
+        for error, stored in whole:
+            self._fill(error, stored)
+        for error, stored in whole:  # only now: a message may quote other errors
+            if not _says(error, stored):
+                raise NotKept(f"the message of the step's {type(error).__name__}, which now reads differently,")
+        return self._blank(0)
+
+    def _blank(self, number: int) -> BaseException:
+        """Return the error with this number. It may still lack its attributes, which can refer back to it."""
+        if number not in self._errors:
+            stored = self._stored[number]
+            if "class" not in stored:
+                self._errors[number] = (
+                    _Cut(self._refuse) if "cut" in stored else from_text(stored["text"], self._refuse)
+                )
+                return self._errors[number]
+            kind = self._class(stored["class"])
+            if not issubclass(kind, BaseException):
+                raise TypeError
+            if "group" in stored:
+                message, *members = stored["group"]
+                self._errors[number] = blank(kind, message, [self._blank(member) for member in members])
+            elif "pydantic" in stored and MADE_UP not in vars(kind):
+                self._errors[number] = self._validation(kind, stored)
+            else:
+                self._errors[number] = blank(kind)
+        return self._errors[number]
+
+    def _filled(self, number: int) -> BaseException:
+        self._fill(self._blank(number), self._stored[number])
+        return self._blank(number)
+
+    def _fill(self, error: BaseException, stored: dict[str, Any]) -> None:
+        _BASE["args"].__set__(error, tuple(map(self._values.value, stored["args"])))
+        state = self._values.named(stored.get("state", {}))
+        message = _stored_message(stored)
+        if any(MADE_UP in vars(base) for base in type(error).__mro__):
+            state[MADE_UP] = message
+        elif message is not None and "params" in state and hasattr(type(error), "_sql_message"):
+            state["_sql_message"] = lambda: message  # SQLAlchemy would make it from the parameters
+        set_state(error, state)
+        if "written" in stored:
+            vars(OSError)["characters_written"].__set__(error, stored["written"])
+        for link in _LINKS:
+            if link in stored:
+                _BASE[link].__set__(error, self._blank(stored[link]))
+        _BASE["__suppress_context__"].__set__(error, "suppress" in stored)
+
+    def _class(self, number: int) -> type:
+        if number not in self._classes:
+            described = self._described[number]
+            bases = [self._described[base]["name"] for base in described["bases"]] if "bases" in described else None
+            name = described["name"]
+            found = find_class(name, BaseException, bases) if self._is_error(number) else find_class(name)
+            self._classes[number] = found or self._made_up(number)
+        return self._classes[number]
+
+    def _is_error(self, number: int) -> bool:
+        """Whether the class is one of errors, and not a mixin."""
+        described = self._described[number]
+        if "bases" in described:
+            return any(map(self._is_error, described["bases"]))
+        return issubclass(find_class(described["name"]) or object, BaseException)
+
+    def _made_up(self, number: int) -> type:
+        """Return a class with the name, the bases and the constants of one that is not loaded."""
+        described, refuse = self._described[number], self._refuse
+        module, _, path = described["name"].partition(":")
+
+        def lost(what: str) -> Any:
+            not_kept(refuse, f"{what} of the step's {path}, whose class is not loaded from {module},")
+
+        def text(error: BaseException) -> Any:
+            message = vars(error).get(MADE_UP)
+            return lost("the message") if message is None else message
+
+        names = {name: _Lost(name, lost) for name in described["others"]} | self._values.named(described["constants"])
+        names |= {"__module__": module, "__qualname__": path, MADE_UP: True, "__str__": text}
+        if "open" in described:
+            names["__getattr__"] = lambda error, name: (
+                object.__getattribute__(error, name) if name.startswith("_") else lost(f"the attribute {name!r}")
+            )
+        bases = [self._class(base) for base in described["bases"]]
+        # Generic cannot be a base without parameters, and hooks of mixins are the application's code.
+        bases = [base for base in bases if issubclass(base, BaseException) or MADE_UP in vars(base) or _is_inert(base)]
+        return type(path.rpartition(".")[2], tuple(bases), names)
+
+    def _validation(self, kind: Any, stored: dict[str, Any]) -> BaseException:
+        title, stored_lines = stored["pydantic"]
+        lines, values = [], ValueReader(self._refuse, self._filled)  # the message quotes the errors of validators
+        for name, where, given, context, custom in stored_lines:
+            context = values.value(context)
+            if custom is not None:
+                name = sys.modules[kind.__module__].PydanticCustomError(name, custom, context)
+            line = {"type": name, "loc": tuple(where), "input": values.value(given)}
+            lines.append(line if context is None else line | {"ctx": context})
+        # The error does not tell these two options, but its message depends on them.
+        for source, hide in product(("python", "json"), (False, True)):
+            error: BaseException = kind.from_exception_data(title, lines, source, hide)
+            if _says(error, stored):
+                break
+        return error
+
+
+class _Lost:
+    """A method or property of a class that is not loaded. An attribute of the instance goes before it."""
+
+    def __init__(self, name: str, lost: Any) -> None:
+        self._name = name
+        self._lost = lost
+
+    def __get__(self, error: object, kind: type) -> Any:
+        return self if error is None else self._lost(f"the attribute {self._name!r}")
+
+
+def _is_inert(mixin: type) -> bool:
+    return not any("__init_subclass__" in vars(base) for base in mixin.__mro__[:-1])
+
+
+def _stored_message(stored: dict[str, Any]) -> str | None:
+    message: str | None = stored["message"] if "message" in stored else stored["args"][0]
+    return message
+
+
+def _says(error: BaseException, stored: dict[str, Any]) -> bool:
+    """Whether `str(error)` gives the stored message, or refuses."""
+    if (message := _stored_message(stored)) is None and "digest" not in stored:
+        return True
+    try:
+        now = str(error)
+    except NotKept:
+        return True
+    except Exception:
+        return False
+    if message is None:
+        return bool(_digest(now) == stored["digest"])
+    if now == message:
+        return True
+    if "pydantic" in stored:  # its links name its version, which a deploy may change
+        now, message = (re.sub(r"errors\.pydantic\.dev/[^/]*", "", text) for text in (now, message))
+    # Each process prints a set in an order of its own.
+    return sorted(now) == sorted(message) if re.search(r'\["(frozen)?set"', json.dumps(stored)) else now == message

@@ -1,0 +1,235 @@
+"""Enqueues the jobs of a gather, and reads how they have ended.
+
+    enqueue, ends     operations, for any connection; supervisor.testing runs them as they are
+    WorkerChildren    runs them on a worker's link, and asks again until the database has answered
+
+Always true: all jobs of a gather are enqueued or none, once, and only by a run that holds its job. A gather that waits
+for a lock leaves the link to other runs meanwhile. A statement that the database refuses for good is not sent again.
+
+Elsewhere: what becomes of the results (durable/calls/gather.py); the statements (db/queries/gathering.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from supervisor.adapters.operation import Block, Operation, refusal, sqlstate
+from supervisor.adapters.psycopg import PsycopgAsyncAdapter
+from supervisor.client.enqueueing import adding
+from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
+from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.queries import gathering
+from supervisor.durable.calls.gather import as_own, same_kind
+from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
+from supervisor.runtime.log import LogThrottle, get_logger
+
+if TYPE_CHECKING:
+    from supervisor.adapters import Adapter
+    from supervisor.db.queries.gathering import Circle, GatheredJob
+    from supervisor.model.new_job import NewJob
+    from supervisor.worker.run import Run
+
+T = TypeVar("T")
+
+_LOCK_MS: Final = 20
+_LOCKED: Final = "55P03"
+_OUT_OF_TIME: Final = "57014"
+_MOST_OUT_OF_TIME: Final = 5
+_AGAIN_S: Final = 0.1
+_LONGEST_PAUSE_S: Final = 5.0
+
+log = get_logger("worker")
+
+
+def enqueue(
+    adapter: Adapter, schema: str, session: int, run: Run, name: str, number: int, jobs: Sequence[NewJob]
+) -> Operation[bool]:
+    """Do what `Children.gather` says. Return False if *session* does not hold the run."""
+    held: bool = yield from _or_refused(run, name, _whole(_enqueue(adapter, schema, session, run, name, number, jobs)))
+    return held
+
+
+def ends(schema: str, run: Run, name: str, number: int, ids: Sequence[int] | None) -> Operation[list[GatheredJob]]:
+    """Do what `Children.gathered` says, where no other job runs meanwhile."""
+    if ids is None:
+        ids = yield from gathering.members(schema, run.job.id, name, number)
+    ended: list[GatheredJob] = []
+    while len(ended) < len(ids):
+        ended += yield from gathering.first_ends(schema, run.job.id, ids[len(ended) :])
+    return gathering.readable(ended)
+
+
+def _whole(operation: Operation[T]) -> Operation[T]:
+    result: T = yield Block(operation)
+    return result
+
+
+def _enqueue(
+    adapter: Adapter, schema: str, session: int, run: Run, name: str, number: int, jobs: Sequence[NewJob]
+) -> Operation[bool]:
+    begun = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
+    if begun is None or begun:
+        return begun is not None
+    # The jobs are judged as they are stored: with the keys that their handlers declare. A refusal undoes them.
+    added = yield from adding(adapter, schema, as_own(run, name, jobs))
+    members = [one.id for one in added]
+    found = [one.id for one in added if not one.created]
+    if circle := (yield from gathering.begin(schema, run.job.id, name, number, members, found)):
+        index = members.index(circle.member)
+        reason = _in_circle(run, circle, created=added[index].created)
+        raise InvalidStep(run.job.kind, name, f"jobs[{index}] ({jobs[index].kind}) {reason}")
+    kinds = (yield from gathering.kinds(schema, found)) if found else {}
+    for index, (job, member) in enumerate(zip(jobs, members, strict=True)):
+        if member in kinds and not same_kind(kinds[member], job.kind):
+            raise InvalidStep(
+                run.job.kind,
+                name,
+                f"the unique_key of jobs[{index}] ({job.kind}) is held by job {member}, which is of another kind "
+                f"({kinds[member]}) and so has another result: give each kind its own keys",
+            )
+    return True
+
+
+def _in_circle(run: Run, circle: Circle, *, created: bool) -> str:
+    """Say why a job could never end while *run* waits for it."""
+    if circle.member == run.job.id:
+        return "has the unique_key of this job, which would wait for itself: give it another key"
+    if not created:
+        return f"has the unique_key of job {circle.member}, which waits for this job: give it another key"
+    if circle.ordering_key is not None:
+        return (
+            f"would never start: this job, or one that waits for it, holds the ordering_key {circle.ordering_key!r} "
+            "until it ends. Give it another key"
+        )
+    return "would never start: its `after` names this job, or one that waits for it. Leave that job out"
+
+
+def _or_refused(run: Run, name: str, operation: Operation[T]) -> Operation[T]:
+    """Run *operation*. Raise InvalidStep for an error that each further try would get too."""
+    try:
+        return (yield from operation)
+    except InvalidJob as error:
+        raise InvalidStep(run.job.kind, name, f"{error.field} {error.reason}") from error
+    except Exception as error:
+        state = sqlstate(error)
+        # Class 42 is a missing right or object. It stays until a person acts: too long to hold a slot.
+        if state is None or (of_the_moment(state) and state[:2] not in ("42", "3F")):
+            raise
+        reason = f"the database refuses it ({state}: {refusal(error)}). Remove the cause, and retry the job"
+        raise InvalidStep(run.job.kind, name, reason) from error
+
+
+class WorkerChildren:
+    """The gathers of one worker's runs. `Children` describes the methods.
+
+    They also raise DatabaseUnavailable: if the run was asked to stop before the database had answered, or if a
+    statement runs out of time again and again.
+
+    Args:
+        link: The link of the worker's steps.
+        session: Returns the worker's session, or 0 while the worker has none or changes it.
+    """
+
+    def __init__(self, link: Link, schema: str, session: Callable[[], int]) -> None:
+        self._link = link
+        self._schema = schema
+        self._session = session
+        self._repeats = LogThrottle()
+
+    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+        """Enqueue *jobs* for a stored step, unless that has happened."""
+        session = 0
+
+        def impatient(adapter: Adapter) -> Operation[bool]:
+            nonlocal session
+            session = self._session()
+            yield from gathering.limit_lock_wait(self._schema, _LOCK_MS)
+            return (yield from _enqueue(adapter, self._schema, session, run, name, number, jobs))
+
+        def once(conn: Any) -> Awaitable[bool]:
+            return in_transaction(conn, partial(_carry_out, run, name, impatient))
+
+        while not await self._ask(run, name, once):
+            # The worker may just have moved its leases to another session.
+            now = self._session()
+            if run.lost or (session == now and (now != 0 or run.stop_reason is not None)):
+                raise LeaseLost(run.job.id)
+            await asyncio.sleep(_AGAIN_S)
+
+    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+        """How the jobs of a step have ended. Other runs get the link between the parts of a large answer."""
+        if ids is None:
+            ids = await self._read(run, name, partial(gathering.members, self._schema, run.job.id, name, number))
+        ended: list[GatheredJob] = []
+        while len(ended) < len(ids):
+            ended += await self._read(
+                run, name, partial(gathering.first_ends, self._schema, run.job.id, ids[len(ended) :])
+            )
+        for index, one in enumerate(ended):
+            while ended[index].owed:  # its handler has committed, and is about to return
+                if run.stop_reason is not None:
+                    raise DatabaseUnavailable(f"the result of job {one.id} is not stored yet", unsure=False)
+                if ended[index] is not one:
+                    await asyncio.sleep(_AGAIN_S)
+                again = partial(gathering.first_ends, self._schema, run.job.id, [one.id])
+                [ended[index]] = await self._read(run, name, again)
+        return gathering.readable(ended)
+
+    async def _read(self, run: Run, name: str, operation: Callable[[], Operation[T]]) -> T:
+        return await self._ask(run, name, partial(_carry_out, run, name, lambda _: operation()))
+
+    async def _ask(self, run: Run, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
+        out_of_time = blocked = 0
+        while True:
+            began = time.monotonic()
+            try:
+                answer = await self._link.call(partial(_or_error, work))
+            except (DatabaseUnavailable, DatabaseError) as error:
+                state = sqlstate(error)
+                out_of_time += _ran_out_of_time(error)
+                if out_of_time == _MOST_OUT_OF_TIME:
+                    raise DatabaseUnavailable(
+                        f"step {name!r} ran out of time in the database {out_of_time} times ({first_line(error)}): "
+                        "gather fewer jobs at once, or raise SUPERVISOR_STATEMENT_TIMEOUT_S",
+                        unsure=True,
+                    ) from error
+                blocked += state == _LOCKED
+                if state != _LOCKED or blocked > 2:  # the service's own statements hold locks for moments too
+                    self._repeats.tell(
+                        log.warning,
+                        "gather.blocked" if state == _LOCKED else "steps.delayed",
+                        job_id=run.job.id,
+                        reason=first_line(error),
+                        did="tries again until the database answers",
+                    )
+                if run.stop_reason is not None:
+                    raise DatabaseUnavailable(first_line(error), unsure=True) from error
+                # However many gathers are blocked, most of the link's time is left to the steps of other runs.
+                await asyncio.sleep(min(_AGAIN_S + 10 * (time.monotonic() - began), _LONGEST_PAUSE_S))
+            else:
+                if isinstance(answer, InvalidStep):
+                    raise answer
+                return answer
+
+
+def _ran_out_of_time(error: Exception) -> bool:
+    if isinstance(error, DatabaseUnavailable):
+        return error.unsure and isinstance(error.__cause__, TimeoutError)
+    return sqlstate(error) == _OUT_OF_TIME
+
+
+async def _carry_out(run: Run, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
+    adapter = PsycopgAsyncAdapter(conn)
+    return await adapter.run(_or_refused(run, name, operation(adapter)))
+
+
+async def _or_error(work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
+    """Return a refusal instead of raising it: a link closes its connection after an error that it does not know."""
+    try:
+        return await work(conn)
+    except InvalidStep as error:
+        return error

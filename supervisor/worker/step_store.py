@@ -1,0 +1,347 @@
+"""Stores and reads the steps of this worker's runs, and asks again until the database has answered.
+
+    runs --store--> waiting notes --one statement at a time--> stored, or the run has lost its job
+         --load, wait, start_afresh--> a statement of their own
+
+While one statement is under way, other runs' notes collect for the next one. So many runs share a commit.
+
+Always true: `store` returns only when its notes are stored, all or none. Every statement may be sent again. A run that
+has lost its job gets LeaseLost and stores nothing. If a run is cancelled while a step of it is being stored, it ends
+after that: the step has happened, and must not run again. A statement that is refused for good ends its job.
+
+Elsewhere: the statements (db/queries/steps.py); the stores of tests (inline/job_services.py).
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+
+from supervisor.adapters.operation import Operation
+from supervisor.adapters.psycopg import PsycopgAsyncAdapter
+from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.queries import steps as steps_sql
+from supervisor.db.queries import streams as streams_sql
+from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
+from supervisor.db.queries.streams import StreamChange
+from supervisor.durable.calls.gather import Children
+from supervisor.durable.journal.call import TIMER, label_of
+from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
+from supervisor.model.steps import WAITS
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.gather_store import WorkerChildren
+from supervisor.worker.run import Run
+
+T = TypeVar("T")
+
+_MOST: Final = 500
+_MOST_CHARS: Final = 64 * 1024 * 1024
+_AGAIN_S: Final = 0.1
+_MOVED_S: Final = 0.02
+_FOR_GOOD: Final = ("42", "3F", "XX")
+"""The classes of refusals that stay until a person acts: a missing right or object, or damaged data."""
+_FOR_GOOD_AFTER_S: Final = 5.0
+
+log = get_logger("worker")
+
+
+class Store(Children, Protocol):
+    """Where the steps of runs are stored. The statements raise LeaseLost if the run has lost its job."""
+
+    streams_live: bool
+    """Whether chunks are stored as they come, on `loop`. Otherwise they are stored with the next step."""
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop that other work shares, and that no call may block."""
+        ...
+
+    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+        """Store *notes*, and return when they are stored."""
+        ...
+
+    async def load(self, run: Run) -> list[StoredStep]:
+        """The steps that the job has begun."""
+        ...
+
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+        """Let *run* wait in just these steps, and learn which are over."""
+        ...
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+        """Forget the steps of the job, and give it *payload* and further *headers*."""
+        ...
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Store what *run* has written to streams."""
+        ...
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* of the conductor for a plain handler. All such work of a run is on one event loop."""
+        ...
+
+    def await_for_thread(self, work: Awaitable[T]) -> T:
+        """Await what the function of a step has returned in a thread."""
+        ...
+
+    def draining(self) -> bool:
+        """Whether the worker is about to exit."""
+        ...
+
+    def holds(self) -> bool:
+        """Whether the worker certainly holds its leases."""
+        ...
+
+
+@dataclass(slots=True)
+class _Sent:
+    """The notes of one call of `store`."""
+
+    run: Run
+    notes: Sequence[StepNote]
+    stored: asyncio.Future[None]
+    answered: bool = False
+
+    def answer(self, error: Exception | None = None) -> None:
+        """Let the call return, or raise *error*."""
+        self.answered = True
+        if not self.stored.done():
+            self.stored.set_result(None) if error is None else self.stored.set_exception(error)
+
+
+class StepStore:
+    """The steps of one worker's runs, as the database has them.
+
+    Args:
+        link: A connection of its own: steps must not wait for claims, nor claims for steps.
+        session: Returns the worker's session, or 0 while the worker has none or changes it.
+        ended: Called when a step has ended and this is stored: with its run, its kind, and done or failed.
+        lease_until: Returns the monotonic time until which the worker certainly holds its leases.
+    """
+
+    streams_live = True
+
+    def __init__(
+        self,
+        link: Link,
+        schema: str,
+        session: Callable[[], int],
+        ended: Callable[[Run, str, str], None] = lambda *_: None,
+        *,
+        lease_until: Callable[[], float] = lambda: math.inf,
+        draining: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.draining = draining
+        self._link = link
+        self._schema = schema
+        self._session = session
+        self._ended = ended
+        self._lease_until = lease_until
+        self._waiting: list[_Sent] = []
+        self._sending: asyncio.Task[None] | None = None
+        self._repeats = LogThrottle()
+        of_gathers = WorkerChildren(link, schema, session)
+        self.gather, self.gathered = of_gathers.gather, of_gathers.gathered
+
+    def holds(self) -> bool:
+        """Whether the worker certainly holds its leases."""
+        return time.monotonic() < self._lease_until()
+
+    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+        """Store *notes*, and return when they are stored.
+
+        Raises:
+            LeaseLost: The run has lost its job.
+            DatabaseUnavailable: The run was asked to stop before the database had answered.
+            InvalidStep: The database refuses them for good.
+        """
+        sent = _Sent(run, notes, self.loop.create_future())
+        self._waiting.append(sent)
+        if self._sending is None:
+            self._sending = asyncio.Task(self._send())  # past the task factory: it is no branch of this run
+        try:
+            await sent.stored
+        except asyncio.CancelledError:
+            if not sent.answered:  # this costs less than a shield around each step
+                sent.stored = self.loop.create_future()
+                await asyncio.wait([sent.stored])
+                sent.stored.exception()  # the run ends in any case
+            raise
+
+    async def _send(self) -> None:
+        batch: list[_Sent] = []
+        try:
+            while self._waiting:
+                # Runs that are ready now join this statement: a commit costs more than one turn of the loop.
+                await asyncio.sleep(0)
+                batch = self._next_batch()
+                await self._send_batch(batch)
+        finally:
+            self._sending = None
+            left, self._waiting = [*batch, *self._waiting], []
+            for one in left:
+                if not one.answered:  # a handler has cancelled all tasks of the worker
+                    stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
+                    one.answer(stopped)
+
+    def _next_batch(self) -> list[_Sent]:
+        """The next notes, with each job once: one statement cannot write a row twice."""
+        batch: dict[int, _Sent] = {}
+        chars = 0
+        for one in self._waiting[:_MOST]:
+            if chars > _MOST_CHARS or batch.setdefault(one.run.job.id, one) is not one:
+                break
+            chars += sum(len(note.step.value or "") for note in one.notes)
+        del self._waiting[: len(batch)]
+        return list(batch.values())
+
+    async def _send_batch(self, batch: list[_Sent]) -> None:
+        since = time.monotonic()
+        while batch := [one for one in batch if not one.answered]:
+            session, notes = self._session(), [note for one in batch for note in one.notes]
+            try:
+                kept = await self._link.call(partial(self._store, session, notes))
+            except (DatabaseUnavailable, DatabaseError) as error:
+                if _is_for_good(error, since):
+                    await self._refused(batch, error)
+                    return
+                self._delayed(error)
+                for one in batch:
+                    if one.run.stop_reason is not None:
+                        one.answer(_unavailable(error))
+                await asyncio.sleep(_AGAIN_S)
+                continue
+            index = 0
+            for one in batch:
+                if index in kept:
+                    one.answer()
+                    self._count(one)
+                elif self._is_lost(one.run, session):
+                    one.answer(LeaseLost(one.run.job.id))
+                index += len(one.notes)
+            if len(kept) < index:
+                await asyncio.sleep(_MOVED_S)
+
+    async def _refused(self, batch: list[_Sent], error: Exception) -> None:
+        """End the runs whose notes the database refuses for good."""
+        if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
+            for one in batch:
+                await self._send_batch([one])
+            return
+        for one in batch:
+            step = one.notes[0].step
+            ran = "it has run, but " if step.state == "done" and one.notes[0].ran_s is not None else ""
+            one.answer(_refusal(one.run, label_of(step), f"{ran}the database refuses to store it", error))
+
+    def _count(self, sent: _Sent) -> None:
+        for _, _, step, error, ran_s, _ in sent.notes:
+            if ran_s is not None and step.kind != "branch" and step.name != TIMER:
+                if step.state == "done":
+                    self._ended(sent.run, step.kind, "done")
+                elif step.kind in WAITS or (error is not None and step.failures):
+                    self._ended(sent.run, step.kind, "failed")
+
+    def _is_lost(self, run: Run, session: int) -> bool:
+        """Whether *run* has lost its job, because the database has refused a write of it for *session*.
+
+        The worker may just have moved its leases to another session. Then the write must be sent again for that one.
+        """
+        now = self._session()
+        return run.lost or (session == now and (now != 0 or run.stop_reason is not None))
+
+    async def _store(self, session: int, notes: list[StepNote], conn: Any) -> set[int]:
+        return await steps_sql.store_steps(conn, self._schema, session, notes)
+
+    async def load(self, run: Run) -> list[StoredStep]:
+        """The steps that the job has begun. Raises as `store` does, and CannotDecrypt."""
+        return await self._ask(run, "any", lambda _: steps_sql.journal_of(self._schema, run.job.id))
+
+    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+        """Let *run* wait in just these steps, and learn which are over. Raises as `load` does."""
+        name = waits[0].name if waits else "any"
+        return await self._ask(run, name, lambda session: steps_sql.await_steps(self._schema, session, *run.key, waits))
+
+    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+        """Forget the steps of the job, and give it *payload* and further *headers*. Raises as `store` does."""
+        await self._ask(
+            run, "restart", lambda session: steps_sql.start_afresh(self._schema, session, *run.key, payload, headers)
+        )
+
+    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+        """Store what *run* has written to streams. Raises as `store` does."""
+        name = changes[0].name or "any"
+        await self._ask(run, name, lambda session: streams_sql.write_streams(self._schema, session, *run.key, changes))
+
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* on the worker's event loop, while the calling thread waits."""
+        return finish_on(self.loop, work)
+
+    await_for_thread = finish
+
+    async def _ask(self, run: Run, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
+        """The answer to *operation*, which takes a session. Its None says that this session does not hold the run."""
+        since = time.monotonic()
+        while True:
+            session = self._session()
+            try:
+                answer = await self._link.call(partial(_carry_out, operation(session)))
+            except (DatabaseUnavailable, DatabaseError) as error:
+                if _is_for_good(error, since):
+                    raise _refusal(run, name, "the database refuses it", error) from error
+                self._delayed(error)
+                if run.stop_reason is not None:
+                    raise _unavailable(error) from None
+                await asyncio.sleep(_AGAIN_S)
+                continue
+            if answer is not None:
+                return answer
+            if self._is_lost(run, session):
+                raise LeaseLost(run.job.id)
+            await asyncio.sleep(_MOVED_S)
+
+    def _delayed(self, error: Exception) -> None:
+        self._repeats.tell(
+            log.warning, "steps.delayed", reason=first_line(error), did="holds the runs until their steps are stored"
+        )
+
+    async def close(self) -> None:
+        """Close the connection."""
+        await self._link.close()
+
+
+async def _carry_out(operation: Operation[T], conn: Any) -> T:
+    try:
+        return await PsycopgAsyncAdapter(conn).run(operation)
+    except SchemaMissing as missing:  # the link judges the driver's own error
+        raise missing.__cause__ or missing from None
+
+
+def _is_for_good(error: Exception, since: float) -> bool:
+    """Whether sending a statement again, which has been refused *since* then (monotonic), would not help."""
+    if not isinstance(error, DatabaseError):
+        return False
+    stays = (error.sqlstate or "").startswith(_FOR_GOOD) and time.monotonic() - since > _FOR_GOOD_AFTER_S
+    return stays or not of_the_moment(error.sqlstate)
+
+
+def _refusal(run: Run, name: str, what: str, error: Exception) -> InvalidStep:
+    cause = f"{getattr(error, 'sqlstate', None)}: {first_line(error)}"
+    return InvalidStep(run.job.kind, name, f"{what} ({cause}). Remove the cause, and retry the job")
+
+
+def finish_on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
+    """Await *work* on *loop*, which runs in another thread."""
+
+    async def awaited() -> T:
+        return await work
+
+    return asyncio.run_coroutine_threadsafe(awaited(), loop).result()
+
+
+def _unavailable(error: Exception) -> DatabaseUnavailable:
+    return error if isinstance(error, DatabaseUnavailable) else DatabaseUnavailable(first_line(error), unsure=False)
