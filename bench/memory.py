@@ -106,7 +106,7 @@ def _memory(pid: int | str) -> tuple[float, float]:
 
 def _fresh() -> float:
     """Private pages of a new process that has imported what a worker has."""
-    code = "import supervisor.worker.boot, bench.tools.jobs, sys; print(flush=True); sys.stdin.readline()"
+    code = "import supervisor.worker.starting.boot, bench.tools.jobs, sys; print(flush=True); sys.stdin.readline()"
     with subprocess.Popen(
         [sys.executable, "-c", code], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:

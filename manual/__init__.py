@@ -1,6 +1,6 @@
 """The tools that make the manual and check it. They are for development, and not part of the installed package.
 
-    python -m manual reference    writes docs/api.md, docs/cli.md and docs/sql.md (`make docs`)
+    python -m manual reference    writes docs/api.md, docs/cli.md, docs/patches.md and docs/sql.md (`make docs`)
     python -m manual site         builds the site into build/site (`make site`)
     python -m manual words        prints how long the manual is, and may be (`make words`)
 

@@ -1,12 +1,13 @@
-"""The pages of the reference that are made from the source: python.py, commands.py and sql.py make one each."""
+"""The pages of the reference that are made from the source: a module for each."""
 
 from collections.abc import Callable
 from typing import Final
 
-from manual.reference import commands, python, sql
+from manual.reference import commands, patches, python, sql
 
 PAGES: Final[dict[str, Callable[[], str]]] = {
     "api.md": python.document,
     "cli.md": commands.document,
+    "patches.md": patches.document,
     "sql.md": sql.document,
 }

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from supervisor.errors import ServiceNotReady
 from supervisor.runtime import stop_budget
 from supervisor.runtime.package import interpreter
-from supervisor.worker.preload_names import PATH_VARIABLE
+from supervisor.worker.starting.preload_names import PATH_VARIABLE
 
 if TYPE_CHECKING:
     from supervisor.settings import Settings

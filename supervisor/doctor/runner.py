@@ -57,6 +57,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("settings", Prerequisite.NOTHING, local.settings),
     Check("drain", Prerequisite.NOTHING, local.drain),
     Check("memory", Prerequisite.NOTHING, local.memory),
+    Check("patches", Prerequisite.NOTHING, local.patches),
     Check("version", Prerequisite.SERVER, server.version),
     Check("role", Prerequisite.SERVER, server.role),
     Check("durability", Prerequisite.SERVER, server.durability),

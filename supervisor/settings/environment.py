@@ -65,7 +65,7 @@ _OF_OTHERS: Final = re.compile(
     r"SUPERVISOR_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)"
     r"|SUPERVISOR_(ENABLED|PROCESS_NAME|GROUP_NAME|SERVER_URL)"
 )
-# What the service passes to its own processes (worker/preload_names.py).
+# What the service passes to its own processes (worker/starting/preload_names.py).
 _OF_THE_SERVICE: Final = re.compile(r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR)")
 
 

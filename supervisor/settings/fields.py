@@ -161,6 +161,11 @@ class Fields(BaseSettings):
         "are forked.",
         ("handlers",),
     )
+    patches_off: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
+        "[Patches](patches.md) of Python and of libraries to switch off, separated by commas, or `all`.",
+        (),
+        says="none",
+    )
     queues: Queues = _setting(
         "Queues to work on, with their weights: `critical*4,default*2,bulk`. `*` stands for all other queues.",
         (QueueWeight(ALL_QUEUES, 1),),

@@ -18,6 +18,7 @@ from typing import Any, Final, Self
 
 from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, model_validator
 
+from supervisor import patches
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime import direct_hosts, encryption, secrets
@@ -98,6 +99,14 @@ class Settings(Fields):
     @classmethod
     def _check_database_name(cls, value: str | None) -> str | None:
         return None if value is None else check_database_name(value)
+
+    @field_validator("patches_off", mode="after")
+    @classmethod
+    def _check_patches(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+        known = [*patches.declared(), "all"]
+        if unknown := [name for name in value if name not in known]:
+            raise ValueError(f"no patch is named {unknown[0]!r}: choose from {', '.join(known)}")
+        return value
 
     @field_validator("schema_", mode="after")
     @classmethod
@@ -268,6 +277,7 @@ class Settings(Fields):
 
     def _remember(self) -> None:
         direct_hosts.use(self.direct_hosts)
+        patches.switch_off(self.patches_off)
         for single, several in zip(SECRETS, LISTS, strict=True):
             addresses: dict[str | None, str] = dict(_addresses(getattr(self, several)).items())
             if value := getattr(self, single):

@@ -76,7 +76,8 @@ from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.stack_answers import answer_questions
-from supervisor.worker.start_hooks import StartHooks
+from supervisor.worker.starting.probes import probe_patches
+from supervisor.worker.starting.start_hooks import StartHooks
 from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate
@@ -227,6 +228,7 @@ class Worker:
         if hooks().life:
             self._executor.adopt_context()
         answer_questions(self._questions, self._executor.running)
+        await probe_patches()
         ticker = loop.create_task(self._tick(pools))
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)

@@ -27,6 +27,7 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "listen_databases": (None, None),
     "database_name": (None, "eu"),
     "schema_": (None, None),
+    "patches_off": (None, "all"),
     "direct_hosts": (None, "127.0.0.1,db.example:6432"),
     "handlers": ("tests.support.handlers", "tests.support.handlers,tests.support.observe_handlers"),
     "queues": ("*", "default*1000,*"),

@@ -11,7 +11,7 @@ from psycopg.conninfo import conninfo_to_dict
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import secrets
 from supervisor.settings import QueueWeight, Settings, document, parse_queues, unknown_variables
-from supervisor.worker import preload_names
+from supervisor.worker.starting import preload_names
 
 PASSWORDS = [
     "p@ssw0rd!",
@@ -196,6 +196,7 @@ LISTS = {  # each setting that is a list, and items for it
     "handlers": ("a", "b.c"),
     "dashboard_allowed_hosts": ("a.example", "b.example"),
     "consume": ("a=k", "b=l"),
+    "patches_off": ("all", "all"),
     "direct_hosts": ("a.example", "b.example:6432"),
 }
 

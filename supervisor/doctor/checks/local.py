@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
+from supervisor.patches import declared
 from supervisor.runtime import stop_budget
 from supervisor.runtime.formatting import length
 from supervisor.runtime.platform.cgroup import memory_limit_mb
@@ -90,3 +91,10 @@ async def memory(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok(f"{chosen.processes} workers may grow by {growth} MiB in all, of {limit} MiB")]
+
+
+async def patches(context: Context) -> Iterable[Verdict]:
+    """Shows which patches are switched on."""
+    off = [name for name in declared() if {name, "all"} & set(context.settings.patches_off)]
+    found = [ok(f"on, where they are needed: {', '.join(name for name in declared() if name not in off) or 'none'}")]
+    return [*found, note(f"off: {', '.join(off)}", "docs/patches.md says what is lost")] if off else found

@@ -15,7 +15,7 @@ itself.
 
 Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
 
-Elsewhere: what is imported (worker/preload.py); what a worker does (worker/main.py); time limits (spawning.py); systems
+Elsewhere: what is imported (worker/starting/); what a worker does (worker/main.py); time limits (spawning.py); systems
 on which a fork is not safe (spare.py).
 """
 
@@ -33,9 +33,9 @@ from supervisor import metrics
 from supervisor.parent.workers.spawning import Spawned, Spawner, start
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
-from supervisor.worker.boot import run_worker
 from supervisor.worker.main import WorkerConfig
-from supervisor.worker.preload_names import (
+from supervisor.worker.starting.boot import run_worker
+from supervisor.worker.starting.preload_names import (
     LATER_NAME,
     REPORT_NAME,
 )
@@ -51,7 +51,7 @@ class ForkServer(Spawner):
     def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
         super().__init__(handlers, metrics_dir, libraries)
         self._context = multiprocessing.get_context("forkserver")
-        self._context.set_forkserver_preload(["pg_supervisor.worker.preload"])
+        self._context.set_forkserver_preload(["pg_supervisor.worker.starting.preload"])
         self._metrics_dir = metrics_dir
         self._report = Path(metrics_dir, REPORT_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left

@@ -8,7 +8,7 @@ This is the way of every system but Linux. On macOS a fork can crash once a syst
 Always true: workers are children of the parent, so their exit codes are known. A spare has no connection, runs none of
 the user's code, and ends when the parent does.
 
-Elsewhere: the spare's own side (worker/from_spare.py); the way of Linux (fork_server.py).
+Elsewhere: the spare's own side (worker/starting/from_spare.py); the way of Linux (fork_server.py).
 """
 
 import contextlib
@@ -19,9 +19,9 @@ from multiprocessing.connection import Connection
 from typing import NamedTuple
 
 from supervisor.parent.workers.spawning import SPAWN_TIMEOUT_S, Spawned, Spawner, start
-from supervisor.worker.from_spare import wait_and_run
 from supervisor.worker.main import WorkerConfig
-from supervisor.worker.preload_names import HELD_SIGNALS
+from supervisor.worker.starting.from_spare import wait_and_run
+from supervisor.worker.starting.preload_names import HELD_SIGNALS
 
 
 class _Waiting(NamedTuple):

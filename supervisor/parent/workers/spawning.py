@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.process import BaseProcess
 from typing import Any, ClassVar, Final
 
+from supervisor import patches
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
 from supervisor.runtime.platform.packets import open_pair
@@ -29,7 +30,7 @@ from supervisor.runtime.platform.process_handle import ProcessHandle
 from supervisor.wire import program_marks
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.main import WorkerConfig
-from supervisor.worker.preload_names import (
+from supervisor.worker.starting.preload_names import (
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
@@ -129,7 +130,7 @@ class Spawner(abc.ABC):
     """The process from which workers come, in messages."""
 
     def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
-        # worker/preload.py reads these variables. They are set now because there are no threads yet: setting a variable
+        # worker/starting/preload.py reads these. They are set now because there are no threads yet: setting a variable
         # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
         os.environ.update(
             {
@@ -137,6 +138,7 @@ class Spawner(abc.ABC):
                 METRICS_VARIABLE: metrics_dir,
                 MODULES_VARIABLE: json.dumps(handlers),
                 PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
+                patches.VARIABLE: ",".join(patches.switched_off()),
                 # A new interpreter must find the same modules as this one.
                 "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
             }

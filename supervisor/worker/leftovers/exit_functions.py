@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.fork_hazards import Hazard, HazardRole, of_library
+from supervisor.worker.starting.fork_hazards import Hazard, HazardRole, of_library
 
 _EACH_FURTHER_S: Final = 0.2
 

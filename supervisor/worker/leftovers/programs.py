@@ -211,7 +211,7 @@ def _for_all_jobs() -> bool:
     """Whether a pool or a helper of `multiprocessing` is starting the process."""
     modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
     # The worker itself was called by a fork server.
-    inner = itertools.takewhile(lambda module: module != "supervisor.worker.boot", modules)
+    inner = itertools.takewhile(lambda module: module != "supervisor.worker.starting.boot", modules)
     return any(module.endswith(_POOLS + _HELPERS) for module in inner)
 
 

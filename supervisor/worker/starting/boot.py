@@ -58,7 +58,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
         programs.follow(program_marks.of_worker(config.parent, config.number))
-        preload = sys.modules.get("supervisor.worker.preload")
+        preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
         if preload.handlers_imported(board):

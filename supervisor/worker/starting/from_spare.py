@@ -11,13 +11,13 @@ from multiprocessing.connection import Connection
 
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.boot import run_worker
+from supervisor.worker.starting.boot import run_worker
 
 
 def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
     """Prepare what a fork server would, wait for a config on *pipe*, and run that worker. It never returns."""
     multiprocessing.set_start_method(None, force=True)  # handlers get Python's default
-    importlib.import_module("supervisor.worker.preload")
+    importlib.import_module("supervisor.worker.starting.preload")
     try:
         with pipe:
             config = pipe.recv()

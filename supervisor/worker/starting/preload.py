@@ -33,17 +33,18 @@ import traceback
 from pathlib import Path
 
 import pg_supervisor  # noqa: F401  (handlers need the public names, whatever supervisord has overwritten)
-import supervisor.worker.boot  # noqa: F401  (the point of preloading)
+import supervisor.worker.starting.boot  # noqa: F401  (the point of preloading)
 from supervisor import metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker import changed_code
-from supervisor.worker.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
 from supervisor.worker.leftovers import directory, exit_functions, programs, seeds
-from supervisor.worker.preload_names import (
+from supervisor.worker.registry import import_handlers
+from supervisor.worker.starting import changed_code
+from supervisor.worker.starting.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
+from supervisor.worker.starting.preload_names import (
     HELD_SIGNALS,
     LATER_NAME,
     LIBRARIES_VARIABLE,
@@ -52,7 +53,6 @@ from supervisor.worker.preload_names import (
     PATH_VARIABLE,
     REPORT_NAME,
 )
-from supervisor.worker.registry import import_handlers
 
 _in_spare = multiprocessing.parent_process() is not None
 

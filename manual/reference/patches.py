@@ -1,0 +1,38 @@
+"""Makes docs/patches.md from the docstrings of the patches."""
+
+import ast
+from typing import Final
+
+from manual.pages import ROOT
+from supervisor import patches
+
+_LABELS: Final = ("Changes", "For", "Why", "Without it")
+_HEAD: Final = """\
+# Patches
+
+<!-- `make docs` writes this page from the docstrings of the patches. Do not edit it. -->
+
+A patch replaces or inspects a part of Python or of a library, because no public interface serves. This page lists all
+of them.
+
+`SUPERVISOR_PATCHES_OFF` switches patches off: name them, separated by commas, or say `all`. Jobs still run, time out
+and survive crashes. `supervisor doctor` shows which patches are on.
+
+Another library may change the same function. So each worker tries its patches after the start hooks, before it takes a
+job. If one does not work, the worker logs the error `patch.broken` with its name, and goes on.
+"""
+
+
+def document() -> str:
+    """The text of docs/patches.md."""
+    return "\n".join([_HEAD, *(_section(name, module) for name, module in patches.declared().items())])
+
+
+def _section(name: str, module: str) -> str:
+    path = ROOT.joinpath(*module.split("."))
+    source = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text(encoding="utf-8")
+    summary, *paragraphs = (" ".join(one.split()) for one in (ast.get_docstring(ast.parse(source)) or "").split("\n\n"))
+    texts = dict(one.partition(": ")[::2] for one in paragraphs)
+    if lacking := [label for label in _LABELS if label not in texts]:
+        raise ValueError(f"the docstring of {module} lacks the paragraphs {lacking}")
+    return f"## `{name}`\n\n{summary}\n\n" + "".join(f"* **{label}:** {texts[label]}\n" for label in _LABELS)

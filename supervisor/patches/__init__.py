@@ -1,0 +1,70 @@
+"""All that replaces or inspects what is not ours: Python, or a library. Each module is the patch of that name.
+
+    patch = Patch(__name__)
+    if patch.on: ...          its switch, SUPERVISOR_PATCHES_OFF
+    if patch.apply(): ...     the same, but true only once; around code that replaces something
+    @patch.probe              tries an applied patch in each worker, after the start hooks
+
+A module's docstring has the paragraphs "Changes:", "For:", "Why:" and "Without it:". docs/patches.md is made of them.
+
+Always true: importing a patch changes nothing. This module imports only the standard library.
+
+Elsewhere: the test that no other code does such things (tests/unit/test_patches.py).
+"""
+
+import os
+import pkgutil
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
+_OF_ENGINE: Final[tuple[str, ...]] = ()
+"""The modules outside of this folder that declare a patch. They are all in `supervisor.durable.inferred`."""
+
+Probe = Callable[[], bool | Awaitable[bool]]
+
+applied: Final[list["Patch"]] = []
+_off: tuple[str, ...] = ()
+
+
+class Patch:
+    """The switch and the probe of the patch in *module*."""
+
+    def __init__(self, module: str) -> None:
+        self.name: Final = module.rpartition(".")[2]
+        self.works: Probe | None = None
+
+    @property
+    def on(self) -> bool:
+        """Whether the user has left it on."""
+        return {self.name, "all"}.isdisjoint(switched_off())
+
+    def apply(self) -> bool:
+        """Whether the caller must install it now: it is on, and this process does not have it yet."""
+        if self in applied or not self.on:
+            return False
+        applied.append(self)
+        return True
+
+    def probe(self, works: Probe) -> Probe:
+        """Declare the function that says whether the patch and what it has changed still work. It may raise."""
+        self.works = works
+        return works
+
+
+def declared() -> dict[str, str]:
+    """The modules of all patches, by the names of the patches. None of them is imported."""
+    here = [one.name for one in pkgutil.iter_modules(__path__, f"{__name__}.")]
+    return dict(sorted((Patch(module).name, module) for module in (*here, *_OF_ENGINE)))
+
+
+def switch_off(names: Iterable[str]) -> None:
+    """Take the switches from the settings of this process."""
+    global _off
+    _off = tuple(names)
+
+
+def switched_off() -> tuple[str, ...]:
+    """The names in the settings, or else in the environment: an application that only adds jobs reads no settings."""
+    return _off or tuple(re.findall(r"\w+", os.environ.get(VARIABLE, "")))

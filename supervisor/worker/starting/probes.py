@@ -1,0 +1,32 @@
+"""Tries the patches of this worker, when the application has set up its libraries and no job has run yet."""
+
+import asyncio
+import inspect
+from typing import Final
+
+from supervisor import patches
+from supervisor.runtime.log import get_logger
+
+_PATIENCE_S: Final = 10.0
+
+log = get_logger("worker")
+
+
+async def probe_patches() -> None:
+    """Name each applied patch that does not work. The worker goes on: most jobs need none of them."""
+    for patch in patches.applied:
+        try:
+            async with asyncio.timeout(_PATIENCE_S):
+                works = patch.works is None or patch.works()
+                if await works if inspect.isawaitable(works) else works:
+                    continue
+            failure = None
+        except Exception as error:
+            failure = error
+        log.error(
+            "patch.broken",
+            patch=patch.name,
+            reason=repr(failure) if failure else "another library has replaced or changed what it needs",
+            remedy=f"see docs/patches.md for what is lost; {patches.VARIABLE}={patch.name} switches it off",
+            exc_info=failure,
+        )
