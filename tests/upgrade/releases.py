@@ -1,5 +1,6 @@
 """Trees of other releases, each a directory whose `supervisor` is that release and whose `tests` are these.
 
+    of         an earlier release
     previous   the published release: its commit, or what TEST_UPGRADE_FROM names
     renewed    this package, as version 9.0.0, with a function changed and no migration more
     newer      this package, as version 9.1.0, with one migration more, which only adds
@@ -7,6 +8,7 @@
 A clone without that commit cannot run these tests: they fail, and say how to get it.
 """
 
+import gzip
 import os
 import shutil
 import subprocess
@@ -27,7 +29,10 @@ from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.tools import require
 
-PUBLISHED = "9163243"  # 0.2.0
+COMMITS = {"0.1.0": "ecd97b6", "0.2.0": "9163243", "0.3.0": "ab3f33cb"}
+SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42}
+*_, PUBLISHED = COMMITS.values()
+BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]
 MIGRATIONS = "supervisor/db/schema/migrations"
 MIGRATIONS_OF_0_1 = "supervisor/db/migrations"
 _MIGRATION = """\
@@ -76,9 +81,22 @@ class Release:
 
 def previous() -> Release:
     """The package of the published release."""
+    return of(os.environ.get("TEST_UPGRADE_FROM") or PUBLISHED)
+
+
+def of(release: str) -> Release:
+    """The package of a release, by its version, commit or tag."""
     require("git", "git")
-    commit = os.environ.get("TEST_UPGRADE_FROM") or PUBLISHED
-    return Release(once.made("release-previous", partial(_unpack, commit)), f"commit {commit[:8]}")
+    commit = COMMITS.get(release, release)
+    return Release(once.made(f"release-{commit}", partial(_unpack, commit)), f"commit {commit[:8]}")
+
+
+def restore(db: Database, release: str) -> None:
+    """Fill the blank *db* with the dump of a database of *release*."""
+    dump = Path(__file__).with_name(f"stored-{release}.sql.gz")
+    psql = [db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", db.conninfo]
+    done = subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), capture_output=True)
+    assert done.returncode == 0, done.stderr
 
 
 def renewed() -> Release:

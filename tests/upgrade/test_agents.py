@@ -38,7 +38,7 @@ def approve(db, conn, job_id):
 
 @pytest.mark.timeout(120)
 def test_agents_go_on_where_the_previous_release_left_them(blank_db, tmp_path):
-    db, old = blank_db, releases.previous()
+    db, old = blank_db, releases.of("0.2.0")
     db.execute(EFFECTS)
     assert old.command(db, "migrate").returncode == 0
     conn = db.connect()

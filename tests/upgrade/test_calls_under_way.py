@@ -4,12 +4,9 @@ Such a call waits for a table that the migration has locked. It then goes on wit
 with the new functions. Each test holds many calls like that, in a migration whose transaction it keeps open.
 """
 
-import gzip
 import json
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -17,10 +14,10 @@ import pytest
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.script import script
 from tests.support.gates import bring_notes, look
+from tests.upgrade.releases import restore
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dump
 
-UPGRADE = script("supervisor", 29)
 WAITING = "select count(*)::int from pg_stat_activity where datname = current_database() and wait_event = 'relation'"
 STRANDED = """
 select id from supervisor.jobs where status = 'queued' and waits_for is null and run_at = supervisor.parked_at()
@@ -54,13 +51,20 @@ select id, claims
 CHECK_GATES = "select looked from supervisor.pass_gates('-infinity', 100)"
 
 
+@pytest.fixture(params=["0.2.0", "0.3.0"])
+def release(request):
+    return request.param
+
+
+def upgrade_of(db):
+    since = db.value("select max(version) from supervisor.migration")
+    return script("supervisor", since)
+
+
 @pytest.fixture
-def old(blank_db):
+def old(blank_db, release):
     """A database of the published release, in which no job waits."""
-    dump = Path(__file__).with_name("stored-0.2.0.sql.gz")
-    psql = [blank_db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", blank_db.conninfo]
-    done = subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), capture_output=True)
-    assert done.returncode == 0, done.stderr
+    restore(blank_db, release)
     blank_db.execute(
         "truncate supervisor.job, supervisor.gated, supervisor.gate_note, supervisor.job_after, supervisor.step"
     )
@@ -87,7 +91,8 @@ def held(db, calls, *, warm):
             return error
 
     with ThreadPoolExecutor(len(calls)) as pool, db.connect(autocommit=False) as migration:
-        migration.execute(UPGRADE)
+        migration.execute(upgrade_of(db))
+        migration.execute("lock supervisor.job, supervisor.gated")
         begun = {name: pool.submit(outcome, conns[name], call) for name, call in calls.items()}
         db.wait_for(WAITING, len(calls))
     return {name: call.result() for name, call in begun.items()}
@@ -122,6 +127,7 @@ def test_an_enqueue_adds_the_job_that_it_would_have_added_before(old, across_the
     assert old.rows("select id from supervisor.job where run_at = supervisor.parked_at()") == []
 
 
+@pytest.mark.parametrize("release", ["0.2.0"])
 def test_a_bulk_adds_all_of_its_jobs_or_fails_and_adds_none(old, across_the_migration):
     """The text of the published release lists the columns of `gated` for a bulk with further options."""
     bulks = {
@@ -189,11 +195,12 @@ def test_a_check_of_the_gates_admits_the_jobs(old, across_the_migration, first):
 
 
 @pytest.mark.parametrize("table", ["job", "gated"])
+@pytest.mark.parametrize("release", ["0.2.0"])
 def test_the_script_and_a_transaction_that_needs_more_tables_do_not_deadlock(old, table):
     with ThreadPoolExecutor(1) as pool, old.connect(autocommit=False) as caller:
         caller.execute(f"select from supervisor.{table}")
         migration = old.connect()
-        upgrade = pool.submit(migration.execute, UPGRADE)
+        upgrade = pool.submit(migration.execute, upgrade_of(old))
         old.wait_for(WAITING, 1)
         caller.execute(enqueue(GATES["order"], "a"))
     upgrade.result()
@@ -202,19 +209,21 @@ def test_the_script_and_a_transaction_that_needs_more_tables_do_not_deadlock(old
     assert old.value("select count(*)::int from supervisor.job") == 1
 
 
+@pytest.mark.parametrize("release", ["0.2.0"])
 def test_the_script_gives_up_after_the_callers_lock_timeout_and_leaves_that_setting_as_it_was(old):
     migration = old.connect(autocommit=False)
     with old.connect(autocommit=False) as holder:
         holder.execute("select from supervisor.job")
         with pytest.raises(psycopg.errors.LockNotAvailable):
-            migration.execute(f"set local lock_timeout = '300ms'; {UPGRADE}")
+            migration.execute(f"set local lock_timeout = '300ms'; {upgrade_of(old)}")
     migration.rollback()
 
-    migration.execute(f"set local lock_timeout = '2min'; {UPGRADE}")
+    migration.execute(f"set local lock_timeout = '2min'; {upgrade_of(old)}")
 
     assert migration.execute("show lock_timeout").fetchone() == ("2min",)
 
 
+@pytest.mark.parametrize("release", ["0.2.0"])
 def test_a_migration_names_the_objects_that_depend_on_a_function_which_it_must_replace(old):
     old.execute(
         "create function public.greet() returns bigint begin atomic select id from supervisor.enqueue('k'); end"

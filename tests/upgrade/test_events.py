@@ -37,11 +37,11 @@ def trouble(role: Role) -> list[object]:
 
 @pytest.mark.timeout(600 if FULL else 120)
 async def test_relays_and_consumers_of_both_releases_share_the_work_during_a_migration(
-    blank_db: Database, nats: Nats
+    blank_db: Database, nats: Nats, old: releases.Release
 ) -> None:
     """No process dies, so each event is published once, in the order of its key, and becomes one job."""
     db = blank_db
-    old, new = releases.previous(), releases.newer()
+    new = releases.newer()
     print(f"old: {old.what}; new: {new.what}")
     place = NatsGround(nats, TOPIC)
     place.window_s = 0.1  # duplicates are to be seen here, not dropped by the server

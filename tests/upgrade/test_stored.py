@@ -5,13 +5,10 @@ of key, results, events, an inbox, schedules, and settings of queues.
 
 That of 0.2.0 also has jobs that are encrypted with KEY. Four orders have finished two steps each: three wait for a
 signal, for other jobs and for a time, and one is in doubt about its third step. Three mails wait for a closed need.
+That of 0.3.0 has the same, and jobs with branches, caught errors, messages, streams, deadlines and follow-ups.
 """
 
-import gzip
-import subprocess
 import sys
-from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -25,16 +22,12 @@ from tests.support.gates import bring_notes, look
 from tests.support.jobs import end_sleep
 from tests.support.servers import ROLE
 from tests.support.service import ROOT, Service
+from tests.upgrade.releases import SCHEMAS, restore
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
 
-class Dump(NamedTuple):
-    schema_version: int
-    jobs: int
-
-
-DUMPS = {"0.1.0": Dump(schema_version=11, jobs=180), "0.2.0": Dump(schema_version=29, jobs=190)}
+JOBS = {"0.1.0": 180, "0.2.0": 190, "0.3.0": 210}
 KEY = "A" * 43 + "="
 HANDLERS = "tests.upgrade.stored_handlers"
 COLUMNS = """
@@ -60,17 +53,14 @@ select a.grantee::regrole::text, a.is_grantable from pg_proc p, aclexplode(p.pro
 """
 
 
-@pytest.fixture(params=DUMPS)
+@pytest.fixture(params=SCHEMAS)
 def release(request):
     return request.param
 
 
 @pytest.fixture
 def stored(blank_db, release):
-    dump = Path(__file__).with_name(f"stored-{release}.sql.gz")
-    psql = [blank_db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", blank_db.conninfo]
-    done = subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), capture_output=True)
-    assert done.returncode == 0, done.stderr
+    restore(blank_db, release)
     return blank_db
 
 
@@ -86,11 +76,11 @@ def held_by(db, role):
 def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
     columns = stored.rows(COLUMNS)
     before = content(stored, columns)
-    assert (len(before["supervisor.jobs"]), len(before["supervisor.outbox"])) == (DUMPS[release].jobs, 12)
+    assert (len(before["supervisor.jobs"]), len(before["supervisor.outbox"])) == (JOBS[release], 12)
 
     report = migrate(stored.conninfo)
 
-    assert (report.before, report.after) == (DUMPS[release].schema_version, known_version())
+    assert (report.before, report.after) == (SCHEMAS[release], known_version())
     assert content(stored, columns) == before
 
 
@@ -113,7 +103,7 @@ def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand
 
 def upgrade(db, release, as_script):
     if as_script:
-        db.execute(script("supervisor", DUMPS[release].schema_version))
+        db.execute(script("supervisor", SCHEMAS[release]))
     migrate(db.conninfo)
 
 
@@ -209,9 +199,8 @@ def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
         stored.wait_for("select count(*)::int from supervisor.history where id = any(%s)", len(due), 30, [due])
         assert service.stop() == exit_codes.OK
 
-    assert stored.rows("select status, count(*)::int from supervisor.jobs where queue = 'q1' group by 1") == [
-        ("queued", 7)
-    ]
+    paused = "select status, count(*)::int from supervisor.jobs where queue = 'q1' and finish_within is null group by 1"
+    assert stored.rows(paused) == [("queued", 7)]
 
 
 def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(stored):
@@ -231,7 +220,7 @@ def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(sto
     assert stored.rows(admitted) == [(first,)]
 
 
-@pytest.mark.parametrize("release", ["0.2.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
 def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_again(stored):
     migrate(stored.conninfo)
     stored.execute(EFFECTS)

@@ -80,10 +80,12 @@ def ids_of_parts(db: Database) -> list[int]:
 
 
 @pytest.mark.timeout(600 if FULL else 120)
-def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, start: Start, tmp_path: Path) -> None:
+def test_both_releases_enqueue_and_run_during_a_migration(
+    blank_db: Database, old: releases.Release, start: Start, tmp_path: Path
+) -> None:
     db = blank_db
     db.execute(EFFECTS)
-    old, new = releases.previous(), releases.newer()
+    new = releases.newer()
     print(f"old: {old.what}; new: {new.what}")
     assert old.command(db, "migrate").returncode == 0
     older = [start(db, old), start(db, old)]
@@ -161,12 +163,12 @@ def test_both_releases_enqueue_and_run_during_a_migration(blank_db: Database, st
 
 @pytest.mark.parametrize("begun_by", ["the published release", "this tree"])
 def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
-    blank_db: Database, start: Start, begun_by: str
+    blank_db: Database, old: releases.Release, start: Start, begun_by: str
 ) -> None:
     """An upgrade and a way back. At the change, one job sleeps, one waits for a signal, and one for other jobs."""
     db = blank_db
     db.execute(EFFECTS)
-    old, new = releases.previous(), releases.Release(ROOT, "this tree")
+    new = releases.Release(ROOT, "this tree")
     one, other = (new, old) if begun_by == "this tree" else (old, new)
     assert one.command(db, "migrate").returncode == 0
     assert one.command(db, "queues", "pause", "parts").returncode == 0
@@ -202,7 +204,7 @@ def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
 
 def test_jobs_whose_steps_the_published_release_cannot_follow_wait_for_this_one(db: Database, start: Start) -> None:
     """It would swap the values of two branches, charge again after a caught error, and wait past a time limit."""
-    old, new = releases.previous(), releases.Release(ROOT, "this tree")
+    old, new = releases.of("0.2.0"), releases.Release(ROOT, "this tree")
     jobs = {
         way: enqueue(db, "up.careful", {"way": way}, max_attempts=1)[0] for way in ("branches", "caught", "timeout")
     }
@@ -228,21 +230,19 @@ def test_jobs_whose_steps_the_published_release_cannot_follow_wait_for_this_one(
     assert db.value("select value from supervisor.result where job_id = %s", [jobs["branches"]]) == ["ann", "bob"]
 
 
-def test_the_published_release_has_its_own_version(blank_db: Database) -> None:
+def test_the_published_release_has_its_own_version(blank_db: Database, old: releases.Release) -> None:
     """If two releases have the same schema version, their own versions decide whose functions stay."""
-    old = releases.previous()
     assert old.command(blank_db, "migrate").returncode == 0
     installed_by = blank_db.value("select max(functions_by) from supervisor.migration")
     assert (old.root / f"pg_supervisor-{installed_by}.dist-info").exists()
 
 
 def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of_the_published(
-    blank_db: Database, start: Start, tmp_path: Path
+    blank_db: Database, old: releases.Release, start: Start, tmp_path: Path
 ) -> None:
     """Its workers claim, finish and fail; its reaper takes up what a lost worker of this release held."""
     db = blank_db
     db.execute(EFFECTS)
-    old = releases.previous()
     # There is a schema to refuse only if the new one has a migration more.
     new = releases.Release(ROOT, "this tree") if old.schema_version < KNOWN else releases.newer()
     assert old.command(db, "migrate").returncode == 0
@@ -299,8 +299,8 @@ def test_an_older_schema_is_refused_with_the_remedy(db: Database, start: Start) 
     assert welcome.stop() == exit_codes.OK
 
 
-def test_an_older_migrate_leaves_a_newer_schema_alone(db: Database, start: Start) -> None:
-    new, old = releases.newer(), releases.previous()
+def test_an_older_migrate_leaves_a_newer_schema_alone(db: Database, old: releases.Release, start: Start) -> None:
+    new = releases.newer()
     assert new.command(db, "migrate").returncode == 0
     before = everything(db)
     for words in (("migrate",), ("run", "--migrate")):
