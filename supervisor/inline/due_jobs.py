@@ -18,7 +18,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, overload, runtime_checkable
 
-from supervisor import adapters
+from supervisor import adapters, compatibility
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import follow_ups as follow_ups_sql
@@ -199,11 +199,12 @@ class Runs:
         self.schema = schema
         self.queue = queue
         self.session = random.getrandbits(63)
+        self._release = compatibility.LATEST
         self._steps: OnConnection | None = None
 
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
-        yield testing_sql.start(self.schema, self.session)
+        self._release = yield testing_sql.start(self.schema, self.session)
 
     def end(self) -> Actions[None]:
         """Close the session."""
@@ -232,7 +233,11 @@ class Runs:
         schema, session = self.schema, self.session
         guarded: bool = yield testing_sql.guard(self.adapter)
         performance = self.performance(job)
-        with self.adapter.kept_open() if guarded else nullcontext(), self.adapter.running_job():
+        with (
+            self.adapter.kept_open() if guarded else nullcontext(),
+            self.adapter.running_job(),
+            compatibility.expecting(self._release),
+        ):
             yield performance
         self.ended(performance)
         kept: bool = True

@@ -10,7 +10,7 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.schema import naming
+from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.parent.health import Degraded, HealthState
@@ -25,8 +25,11 @@ log = get_logger("parent")
 
 async def schema_ready(
     link: Caller, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
-) -> None:
+) -> str | None:
     """Wait until the database answers, however long that takes, or until *until* is set.
+
+    Returns:
+        The release whose behaviour the database expects. None if it has not answered.
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
@@ -37,6 +40,7 @@ async def schema_ready(
     while not until.is_set():
         try:
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
+            release = await link.call(lambda conn: expected_release.read_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
@@ -68,7 +72,8 @@ async def schema_ready(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return
+            return release
         health.tick()
         await wait_at_most(until, pause)
         pause = min(2.0, pause * 2)
+    return None

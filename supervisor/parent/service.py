@@ -107,7 +107,7 @@ class Parent:
         if too_short is not None:
             log.warning("grace.short", reason=too_short)
         try:
-            await schema_ready(
+            stored = await schema_ready(
                 self._common.links,
                 self._common.schema,
                 self._settings.database_name,
@@ -115,7 +115,8 @@ class Parent:
                 health=self._common.health,
                 until=self._requests.exit,
             )
-            if not self._requests.exit.is_set():
+            if stored is not None and not self._requests.exit.is_set():
+                self._workers.as_release = self._settings.as_release or stored
                 await self._serve(started)
         except (SchemaMissing, CitusUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))

@@ -21,9 +21,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from typing import IO, TYPE_CHECKING, Any, Final
 
+from supervisor import compatibility
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.queries.steps import readable
+from supervisor.db.schema import expected_release
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
@@ -65,6 +67,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
     with operator_sql.connect(
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
+        compatibility.expect(expected_release.read(conn, schema))
         used, _ = read_only(conn)
         refuse_outside_calls("Run the check on Linux, for example in the image that you deploy")
         sys.path.insert(0, os.getcwd())

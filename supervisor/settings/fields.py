@@ -13,7 +13,7 @@ import socket
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Literal
 
-from pydantic import BeforeValidator, Field, SecretStr, ValidationInfo, field_validator
+from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, ValidationInfo, field_validator
 from pydantic_settings import (
     BaseSettings,
     EnvSettingsSource,
@@ -23,6 +23,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from supervisor.compatibility import release_of
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.settings.environment import PREFIX, variables_meant
 from supervisor.settings.quoting import amount
@@ -277,6 +278,12 @@ class Fields(BaseSettings):
         "decrypt. Set it for every program that adds jobs or reads results too. See [encryption.md](encryption.md).",
         None,
         says="nothing is encrypted",
+    )
+    as_release: Annotated[str, AfterValidator(release_of)] | None = _setting(
+        "The release whose behaviour your handlers expect, such as `0.2`. It also applies in tests. "
+        "See [upgrades.md](upgrades.md).",
+        None,
+        says="what the database has stored",
     )
     keep_payload: bool = _setting("Keep the payloads of jobs in the history.", False)
     vacuum_rows: int = _setting(

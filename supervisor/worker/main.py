@@ -105,6 +105,7 @@ class WorkerConfig:
     settings: Settings
     database_url: str
     metrics_dir: str
+    as_release: str
 
 
 class Worker:

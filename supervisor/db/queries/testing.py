@@ -24,6 +24,7 @@ from supervisor.db.arrays import numbers
 from supervisor.db.queries.commits import never_commit
 from supervisor.db.queries.run_ends import with_results
 from supervisor.db.queries.steps import EndOfJob, noted, readable
+from supervisor.db.schema import expected_release
 from supervisor.db.sending import array, ask, send
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 
@@ -165,9 +166,11 @@ select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text,
 """
 
 
-def start(schema: str, session: int) -> Operation[None]:
-    """Open a session for the claims."""
+def start(schema: str, session: int) -> Operation[str]:
+    """Open a session for the claims. Returns the release whose behaviour the database expects."""
     yield from ask(schema, "open_session", session=session, parent=None, name="test", lease_s=_LEASE_S)
+    [(release,)] = yield from send(schema, expected_release.QUERY)
+    return str(release)
 
 
 def end(schema: str, session: int) -> Operation[None]:

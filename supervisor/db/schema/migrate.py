@@ -27,7 +27,16 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import carried_rights, citus, installing, late_indexes, naming, own_tables, roles
+from supervisor.db.schema import (
+    carried_rights,
+    citus,
+    expected_release,
+    installing,
+    late_indexes,
+    naming,
+    own_tables,
+    roles,
+)
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older
@@ -233,7 +242,7 @@ def _migrate(
     kept = by if functions not in (None, digest) and older(VERSION, by) else None
     install = functions != digest and kept is None  # so it is after any migration
     if install:
-        _run_block(cur, schema, carried_rights.note())
+        _run_block(cur, schema, carried_rights.note() + expected_release.NOTE)
     applied = []
     for script, text in statements.scripts("schema/migrations"):
         version = version_of(script)

@@ -21,7 +21,16 @@ from collections.abc import Callable
 from typing import Final
 
 from supervisor.db import statements
-from supervisor.db.schema import carried_rights, citus, installing, late_indexes, migrate, naming, roles
+from supervisor.db.schema import (
+    carried_rights,
+    citus,
+    expected_release,
+    installing,
+    late_indexes,
+    migrate,
+    naming,
+    roles,
+)
 from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
@@ -136,7 +145,7 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
     parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named, **waits)]
     if 0 < since < known:  # producers and workers take this table first, so none of them then holds another one
         parts.append(_LOCK_JOBS)
-    parts.append(carried_rights.note())
+    parts.append(carried_rights.note() + expected_release.NOTE)
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))

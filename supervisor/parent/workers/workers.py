@@ -12,6 +12,7 @@ Elsewhere: which worker looks for jobs, and when (parent/dispatch).
 import asyncio
 from collections.abc import Callable
 
+from supervisor import compatibility
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
 from supervisor.parent.parts import Parts
@@ -42,6 +43,8 @@ class Workers:
     def __init__(self, common: Common) -> None:
         settings = common.settings
         self._common = common
+        self.as_release = compatibility.LATEST
+        """The release whose behaviour new workers have."""
         self._parts = Parts()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
@@ -119,7 +122,13 @@ class Workers:
     def _config(self, number: int) -> WorkerConfig:
         common = self._common
         return WorkerConfig(
-            number, common.settings.name, common.id, common.settings, common.database_url, str(common.metrics_dir)
+            number,
+            common.settings.name,
+            common.id,
+            common.settings,
+            common.database_url,
+            str(common.metrics_dir),
+            self.as_release,
         )
 
     def _gone(self, worker: WorkerProcess) -> None:

@@ -18,7 +18,7 @@ from typing import Final
 
 import uvloop
 
-from supervisor import metrics
+from supervisor import compatibility, metrics
 from supervisor.model.handler import Handler, registry
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.log import get_logger
@@ -51,6 +51,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         log.configure(settings.log_format, settings.log_level)
         log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         log.adopt_uncaught_errors()
+        compatibility.expect(config.as_release)
         metrics.setup(config.metrics_dir, f"w{config.number}")
         faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)

@@ -1,0 +1,132 @@
+"""The behaviours that a database keeps from an earlier release, because its programs were written for that one.
+
+    SUPERVISOR_AS_RELEASE, else what `migrate` has stored, else LATEST --> the expected release --> keeps(point)
+
+Always true: POINTS has every such behaviour, and docs/upgrades.md has the same rows. The code asks for each by its
+name, in one place. A point belongs here only if right programs need the old behaviour, and others need the new one.
+
+Elsewhere: storing and reading the release (db/schema/expected_release.py).
+"""
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from supervisor.errors import SettingsInvalid
+
+VARIABLE: Final = "SUPERVISOR_AS_RELEASE"
+RELEASES: Final = ("0.1", "0.2", "0.3", "0.4")
+
+
+class Point(NamedTuple):
+    """A behaviour that the release *since* has changed: what happens in a *case*, *before* and *now*."""
+
+    case: str
+    before: str
+    now: str
+    since: str = "0.3"
+
+
+POINTS: Final[Mapping[str, Point]] = {
+    "timeout_around_wait": Point(
+        "`asyncio.timeout` surrounds a wait", "it limits each run", "it also counts the time of the wait"
+    ),
+    "handled_error": Point(
+        "a handler answers a step's error by another step, then raises", "the job is retried", "the job is dead"
+    ),
+    "lossy_value": Point(
+        "a step's value would come back without a subclass, secret or field", "it is stored so", "the job is dead"
+    ),
+    "skipped_block": Point(
+        "a later run reads what a `step_transaction` did in memory", "it goes on without that", "the job is dead"
+    ),
+    "step_in_transaction": Point("a step writes in a surrounding transaction", "it may", "the job is dead"),
+    "session_engine": Point(
+        "`job_session` gets a `sessionmaker`", "its engine is ignored", "the settings of its engine apply"
+    ),
+    "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
+    "detached_program": Point(
+        "a handler starts a program in a new session", "it outlives the worker", "it needs `outlive` for that"
+    ),
+}
+
+LATEST: Final = max((point.since for point in POINTS.values()), key=RELEASES.index)
+"""The last release that has changed a point. New databases expect it."""
+
+_of_databases: Final = [LATEST]
+_warned: Final[set[tuple[str, str | None]]] = set()
+
+
+def keeps(name: str, kind: str | None) -> bool:
+    """Whether the point *name* has its old behaviour. Ask where the new one would differ for the handler of *kind*.
+
+    If so, a warning names the handler, once in each process. None stands for code outside of a handler.
+    """
+    if not is_kept(name):
+        return False
+    if (name, kind) not in _warned:
+        from supervisor.runtime.log import get_logger  # producers import this module, and no logging
+
+        _warned.add((name, kind))
+        get_logger("compatibility").warning(
+            "compatibility.kept",
+            point=name,
+            kind=kind,
+            reason=difference(name),
+            remedy=f"when your handlers are ready for that, run `supervisor migrate --as-release {LATEST}`",
+        )
+    return True
+
+
+def is_kept(name: str) -> bool:
+    """Do what `keeps` does, without the warning: for a choice that comes before any difference shows."""
+    return _precedes(chosen() or _of_databases[-1], POINTS[name].since)
+
+
+def kept_by(release: str) -> list[str]:
+    """The names of the points that have their old behaviour for programs of *release*."""
+    return [name for name, point in POINTS.items() if _precedes(release, point.since)]
+
+
+def difference(name: str) -> str:
+    """What the point *name* changes, in two sentences."""
+    point = POINTS[name]
+    return f"if {point.case}, {point.before}. As release {point.since}, {point.now}"
+
+
+def chosen() -> str | None:
+    """The release that the environment names, if it does. Raises SettingsInvalid."""
+    text = os.environ.get(VARIABLE, "").strip().strip("'\"")
+    try:
+        return release_of(text) if text else None
+    except ValueError as error:
+        raise SettingsInvalid([f"{VARIABLE}: {error}"]) from None
+
+
+def release_of(text: str) -> str:
+    """The release that "0.2" or "0.2.0" names. Raises ValueError if this code does not know it."""
+    release, _, patch = text.rpartition(".") if text.count(".") == 2 else (text, "", "0")
+    if release not in RELEASES or not patch.isdigit():
+        raise ValueError(f"must be one of the releases {', '.join(RELEASES)}, not {text!r}")
+    return release
+
+
+def expect(release: str) -> None:
+    """From now on, this process runs the jobs of a database that expects *release*."""
+    _of_databases[0] = release
+
+
+@contextmanager
+def expecting(release: str) -> Iterator[None]:
+    """Do what `expect` does, until the block ends. It holds for all threads, because a handler may start some."""
+    _of_databases.append(release)
+    try:
+        yield
+    finally:
+        del _of_databases[_of_databases.index(release, 1)]
+
+
+def _precedes(release: str, other: str) -> bool:
+    """A release that this code does not know was stored by a later one."""
+    return release in RELEASES[: RELEASES.index(other)]

@@ -1,0 +1,41 @@
+"""The release whose behaviour the programs of a database expect. The table `migration` holds it.
+
+Always true: an upgrade does not change it. Until a migration has stored it, the version of the schema tells it.
+
+Elsewhere: what depends on it (supervisor/compatibility.py).
+"""
+
+from typing import Any, Final
+
+from psycopg import AsyncConnection, Connection
+from psycopg.rows import tuple_row
+
+from supervisor.compatibility import LATEST, release_of
+from supervisor.db import statements
+
+QUERY: Final = f"""
+select coalesce(max(to_jsonb(m) ->> 'as_release'),
+                case when max(m.version) <= 29 then '0.2' when max(m.version) <= 42 then '0.3' else '{LATEST}' end)
+  from {{schema}}.migration m"""
+"""It reads the schema of any release."""
+
+NOTE: Final = f"perform set_config('pg_supervisor.as_release', ({QUERY}), true);"
+"""PL/pgSQL that comes before the migrations. The one that adds the column stores this value."""
+
+
+def storing(release: str) -> str:
+    """The statement that lets the database expect *release*. Raises ValueError for an unknown one."""
+    return f"update {{schema}}.migration set as_release = '{release_of(release)}';"
+
+
+def read(conn: Connection[Any], schema: str) -> str:
+    """The release that the database expects."""
+    [(release,)] = conn.cursor(row_factory=tuple_row).execute(statements.render(QUERY, schema).encode())
+    return str(release)
+
+
+async def read_async(conn: AsyncConnection[Any], schema: str) -> str:
+    """Do what `read` does, on an async connection."""
+    cur = await conn.cursor(row_factory=tuple_row).execute(statements.render(QUERY, schema).encode())
+    [(release,)] = await cur.fetchall()
+    return str(release)
