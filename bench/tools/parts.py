@@ -26,6 +26,7 @@ from supervisor.db.connections.link import Link
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
+from supervisor.durable.host import Store
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
@@ -35,7 +36,6 @@ from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.step_store import Store
 from supervisor.worker.transactions import Transactions
 
 WORKER: Final = ("claim", "take", "run", "task", "ack", "count")

@@ -11,20 +11,15 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from supervisor.durable.branches import ending
-from supervisor.durable.branches.tree import Tree, running
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.tree import Tree, follow, running
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.durable.inferred.later_run import EarlierRuns
-from supervisor.durable.inferred.leftovers import heads_for_a_step
-from supervisor.durable.inferred.locks import watch_locks
-from supervisor.durable.inferred.time_limits import watch_passed_limits, watch_time_limits
-from supervisor.durable.inferred.watch import follow, watch
 
 if TYPE_CHECKING:
-    from supervisor.worker.job_services import Offers
-    from supervisor.worker.run import Run
+    from supervisor.durable.host import Host, Run
 
 _making: Final = threading.Lock()
 _NOBODY: Final = 0  # no thread has this id
@@ -33,24 +28,35 @@ _NOBODY: Final = 0  # no thread has this id
 class Root:
     """The handler of one run."""
 
-    __slots__ = ("_offers", "_run", "_steps", "_tree")
+    __slots__ = ("_host", "_run", "_steps", "_tree")
+    _tree_class: ClassVar[type[Tree]] = Tree
 
-    def __init__(self, run: Run, offers: Offers) -> None:
+    def __init__(self, run: Run, host: Host) -> None:
         self._run = run
-        self._offers = offers
+        self._host = host
         self._steps: WorkerSteps | None = None
-        self._tree = Tree("" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0], run.job.id)
-        if run.job.token > 1:
-            self._tree.earlier = EarlierRuns(run, self._tree, offers.steps, lambda: self.steps)
-            watch_locks()
-            watch_time_limits()
+        package = "" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0]
+        self._tree = self._tree_class(package, run.job.id)
+
+    def _make_steps(self) -> WorkerSteps:
+        return WorkerSteps(Conductor(self._run, self._tree, self._host.steps), self._host)
+
+    def _begin(self) -> None:
+        """The handler is about to run."""
+
+    def _expect_steps(self) -> None:
+        """The handler has returned without a step, and has left branches behind."""
+
+    def _reading(self) -> Awaitable[None] | None:
+        """What must be awaited at the end, because a statement is under way."""
+        return None
 
     @property
     def steps(self) -> WorkerSteps:
         """The steps of the run. Any thread may be the first to ask."""
         if not self.is_durable:
             with _making:
-                self._steps = self._steps or WorkerSteps(self._run, self._tree, self._offers)
+                self._steps = self._steps or self._make_steps()
         assert self._steps is not None
         return self._steps
 
@@ -64,8 +70,7 @@ class Root:
         tree, root = self._tree, self._tree.root
         loop = tree.loop = asyncio.get_running_loop()
         tree.loop_thread = threading.get_ident()
-        watch(loop)
-        watch_passed_limits()
+        self._begin()
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
         root.coroutine, running[task] = coroutine, root
@@ -90,13 +95,8 @@ class Root:
         finally:
             tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
             del running[task]
-            if tree.earlier is not None:
-                await tree.earlier.close()
-
-    def _expect_steps(self) -> None:
-        """The handler has returned without a step. Make its run durable if a branch is on its way to one."""
-        if any(map(heads_for_a_step, list(self._tree.others))):
-            _ = self.steps
+            if (reading := self._reading()) is not None:
+                await reading
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):
@@ -106,7 +106,7 @@ class Root:
     def called(self, call: Callable[[], Any]) -> Any:
         """Call a plain handler in the current thread. If that returns an awaitable, so does this."""
         tree, root = self._tree, self._tree.root
-        watch(None)
+        self._begin()
         key = tree.root_key = root.thread = threading.get_ident()
         outer, running[key] = running.get(key), root
         goes_on = False
@@ -136,16 +136,17 @@ class Root:
             else:
                 running[key] = outer
 
-    def let_go(self) -> None:
+    def let_go(self) -> bool:
         """The run has succeeded, and its middleware has returned. Cut the cycles of references among its objects.
 
         They are then freed at once; the garbage collector needs a tenth of a short job's time for that. Code that has
-        kept the `Job` still reaches all of them, and is refused as too late. While a branch lives, nothing is cut.
+        kept the `Job` still reaches all of them, and is refused as too late. While a branch lives, nothing is cut,
+        and this returns False.
         """
-        run, tree = self._run, self._tree
-        if not tree.others and (tree.conductor is None or tree.conductor.quiet):
-            run.context = run.root = tree.conductor = None
-            tree.root_key = _NOBODY
+        if self._tree.others or not (self._steps is None or self._steps.conductor.quiet):
+            return False
+        self._tree.root_key = _NOBODY
+        return True
 
 
 async def _awaiting(value: Awaitable[Any]) -> Any:

@@ -27,13 +27,13 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
+from supervisor.durable.host import finish_on
 from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
 from supervisor.worker import gather_store
 from supervisor.worker.job_services import Offers
-from supervisor.worker.step_store import finish_on
 from supervisor.worker.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.db.queries.streams import StreamChange
+    from supervisor.durable.host import Run
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.run import Run
 
 T = TypeVar("T")
 

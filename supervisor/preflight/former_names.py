@@ -16,7 +16,7 @@ from functools import cache
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.durable.branches.tree import is_library
+from supervisor.durable.inferred.libraries import is_library
 from supervisor.preflight.findings import Misfit
 
 _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))

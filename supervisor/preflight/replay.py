@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.host import Run
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.run import Run
 
 MOST_S: Final = 30.0
 _MOST_CHARS: Final = 400

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
+    from supervisor.durable.host import Run
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
     from supervisor.worker.job_services import Offers
-    from supervisor.worker.run import Run
 
 
 class Died(BaseException):

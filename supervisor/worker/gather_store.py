@@ -30,8 +30,8 @@ from supervisor.runtime.log import LogThrottle, get_logger
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.gathering import Circle, GatheredJob
+    from supervisor.durable.host import Run
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.run import Run
 
 T = TypeVar("T")
 
@@ -48,13 +48,13 @@ log = get_logger("worker")
 def enqueue(
     adapter: Adapter, schema: str, session: int, run: Run, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
-    """Do what `Children.gather` says. Return False if *session* does not hold the run."""
+    """Do what `Store.gather` says. Return False if *session* does not hold the run."""
     held: bool = yield from _or_refused(run, name, _whole(_enqueue(adapter, schema, session, run, name, number, jobs)))
     return held
 
 
 def ends(schema: str, run: Run, name: str, number: int, ids: Sequence[int] | None) -> Operation[list[GatheredJob]]:
-    """Do what `Children.gathered` says, where no other job runs meanwhile."""
+    """Do what `Store.gathered` says, where no other job runs meanwhile."""
     if ids is None:
         ids = yield from gathering.members(schema, run.job.id, name, number)
     ended: list[GatheredJob] = []
@@ -124,7 +124,7 @@ def _or_refused(run: Run, name: str, operation: Operation[T]) -> Operation[T]:
 
 
 class WorkerChildren:
-    """The gathers of one worker's runs. `Children` describes the methods.
+    """The gathers of one worker's runs. `Store` describes the methods.
 
     They also raise DatabaseUnavailable: if the run was asked to stop before the database had answered, or if a
     statement runs out of time again and again.

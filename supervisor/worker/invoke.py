@@ -113,8 +113,8 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
-        if run.root is not None and outcome.event == JobEvent.DONE:
-            run.root.let_go()
+        if run.root is not None and outcome.event == JobEvent.DONE and run.root.let_go():
+            run.context = run.root = None
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
         """Call a plain handler; afterwards run.outcome is set."""
@@ -136,8 +136,8 @@ class Invoker:
             outcome = in_thread(self.failed(run, error, span, HandlerThread(self._loop, run.wait_for)))
         self.ended(run, outcome)
         span.end(outcome)
-        if run.root is not None and outcome.event == JobEvent.DONE:
-            run.root.let_go()
+        if run.root is not None and outcome.event == JobEvent.DONE and run.root.let_go():
+            run.context = run.root = None
         give_back_pooled_connections()
 
     async def _called(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:

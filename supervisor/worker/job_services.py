@@ -4,25 +4,27 @@ Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 
+from supervisor.durable import host
 from supervisor.durable.calls.step import is_out_of_time
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.durable.root import Root
+from supervisor.durable.host import Store
+from supervisor.durable.inferred.root import InferredRoot
 from supervisor.model.handler import Handler
 from supervisor.model.job import Lend
 from supervisor.worker.frameworks import atomic_blocks
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
 from supervisor.worker.step_limits import StepLimits
-from supervisor.worker.step_store import Store
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
 
 
 @dataclass(frozen=True, slots=True)
 class Offers:
-    """What the services of all runs need from the worker.
+    """What the services of all runs need from the worker. It is the `Host` of the engine of steps.
 
     Attributes:
         report: Takes the progress of a run, to store it soon.
@@ -45,6 +47,19 @@ class Offers:
     undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
 
+    def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
+        """A block in which a step is traced."""
+        return self.traces.step(what, name, number)
+
+    def kill_after(self, run: host.Run, deadline: float) -> AbstractContextManager[None]:
+        """A block that must not outlast *deadline* by the handler's `kill_after`."""
+        assert isinstance(run, Run)
+        return self.step_limits.until(run, deadline)
+
+    def open_connections(self) -> set[object]:
+        """The connections of Django on which the handler has entered `atomic()` in this thread."""
+        return {block[0] for block in atomic_blocks() if block not in self.outer_blocks}
+
 
 class WorkerRunServices:
     """The services behind the `Job` object of one run."""
@@ -56,7 +71,7 @@ class WorkerRunServices:
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run
         self._offers = offers
-        self.root = run.root = Root(run, offers)
+        self.root = run.root = InferredRoot(run, offers)
 
     def cancelled(self) -> bool:
         """Whether the run was asked to stop, or the step that the caller is in has used up its time."""

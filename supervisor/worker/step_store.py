@@ -18,7 +18,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
@@ -28,13 +28,12 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.db.queries.streams import StreamChange
-from supervisor.durable.calls.gather import Children
+from supervisor.durable.host import Run, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.gather_store import WorkerChildren
-from supervisor.worker.run import Run
 
 T = TypeVar("T")
 
@@ -47,54 +46,6 @@ _FOR_GOOD: Final = ("42", "3F", "XX")
 _FOR_GOOD_AFTER_S: Final = 5.0
 
 log = get_logger("worker")
-
-
-class Store(Children, Protocol):
-    """Where the steps of runs are stored. The statements raise LeaseLost if the run has lost its job."""
-
-    streams_live: bool
-    """Whether chunks are stored as they come, on `loop`. Otherwise they are stored with the next step."""
-
-    @property
-    def loop(self) -> asyncio.AbstractEventLoop | None:
-        """The event loop that other work shares, and that no call may block."""
-        ...
-
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
-        """Store *notes*, and return when they are stored."""
-        ...
-
-    async def load(self, run: Run) -> list[StoredStep]:
-        """The steps that the job has begun."""
-        ...
-
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
-        """Let *run* wait in just these steps, and learn which are over."""
-        ...
-
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
-        """Forget the steps of the job, and give it *payload* and further *headers*."""
-        ...
-
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
-        """Store what *run* has written to streams."""
-        ...
-
-    def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* of the conductor for a plain handler. All such work of a run is on one event loop."""
-        ...
-
-    def await_for_thread(self, work: Awaitable[T]) -> T:
-        """Await what the function of a step has returned in a thread."""
-        ...
-
-    def draining(self) -> bool:
-        """Whether the worker is about to exit."""
-        ...
-
-    def holds(self) -> bool:
-        """Whether the worker certainly holds its leases."""
-        ...
 
 
 @dataclass(slots=True)
@@ -332,15 +283,6 @@ def _is_for_good(error: Exception, since: float) -> bool:
 def _refusal(run: Run, name: str, what: str, error: Exception) -> InvalidStep:
     cause = f"{getattr(error, 'sqlstate', None)}: {first_line(error)}"
     return InvalidStep(run.job.kind, name, f"{what} ({cause}). Remove the cause, and retry the job")
-
-
-def finish_on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
-    """Await *work* on *loop*, which runs in another thread."""
-
-    async def awaited() -> T:
-        return await work
-
-    return asyncio.run_coroutine_threadsafe(awaited(), loop).result()
 
 
 def _unavailable(error: Exception) -> DatabaseUnavailable:

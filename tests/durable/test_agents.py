@@ -22,7 +22,7 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 
 from supervisor import Job, handler, result_of, retry_jobs, signal
-from supervisor.durable.inferred.busy_branches import Patience
+from supervisor.durable.inferred.busy_branches import InferredRest
 from supervisor.pydantic_ai import JobDurability, steps_of
 from supervisor.testing import drain, survives
 from tests.db.shared import db, shared_dbs, shares_db
@@ -50,7 +50,7 @@ def conn(db):
 def no_branch_is_taken_for_busy(monkeypatch):
     """A job that waits leaves its worker because all its branches rest, and not because patience has run out."""
     busy = []
-    monkeypatch.setattr(Patience, "_warn", lambda _, states, branch: busy.append(states.where(branch)))
+    monkeypatch.setattr(InferredRest, "_warn", lambda _, states, branch: busy.append(states.where(branch)))
     yield
     assert busy == []
 

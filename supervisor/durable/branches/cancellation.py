@@ -1,8 +1,7 @@
 """Ends the branches of a run that is halted.
 
 Tasks are cancelled, all at once, so that none of them sees the end of another one as a value. A thread gets Waiting:
-from the step or the wait that it is in, from its next one, or where it waits for another thread at a queue, an event or
-a future. A thread that does anything else is not interrupted.
+from the call that it is in, or from its next one.
 
 Always true: a branch that catches this and asks for another step is ended again, and so are those that wait for it.
 
@@ -11,22 +10,17 @@ Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
 
 from __future__ import annotations
 
-import ctypes
-import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 from supervisor.durable.branches.tree import upwards
-from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import Waiting
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Branch, Tree
-    from supervisor.worker.run import Run
-
-_CLEANS_UP_S: Final = 1.0
+    from supervisor.durable.host import Run
 
 
 class Unwinding:
@@ -36,7 +30,6 @@ class Unwinding:
         self._run = run
         self._tree = tree
         self._late: list[Branch] = []
-        self._freed: dict[Branch, float] = {}
         self.begun = False
         self.root_cancels = 0
         """How often it has cancelled the handler's own task."""
@@ -82,41 +75,11 @@ class Unwinding:
 
     @property
     def has_threads(self) -> bool:
-        """Whether threads are left that it may have to end."""
-        return bool(self._threads())
-
-    def _threads(self) -> list[Branch]:
-        root = self._tree.root
-        alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
-        # The handler may wait for any of its threads, in a `finally`.
-        had_others = bool(self._tree.others or self._freed)
-        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others else []
+        """Whether threads are left for `free_threads`."""
+        return False
 
     def free_threads(self) -> None:
-        """End the threads that wait for others without a time limit: those others are being ended."""
-        states, threads, now = BranchStates(self._tree), self._threads(), time.monotonic()
-        for branch in threads:
-            if (found := states.condition_of(branch)) is None:
-                continue
-            # Afterwards it may be cleaning up. It is ended again only if no thread is left that could let it go on.
-            again = now > self._freed.get(branch, now) + _CLEANS_UP_S and all(map(states.rests, threads))
-            if (again or branch not in self._freed) and _interrupt(branch.thread or 0, *found):
-                self._freed[branch] = now
-
-
-def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
-    """Raise Waiting in *thread*, in `Condition.wait`. That restores its lock after any error, as after Ctrl-C."""
-    if not condition.acquire(blocking=False):
-        return False
-    try:  # nobody can wake the thread meanwhile, so the error comes at just that place
-        if waiter not in condition._waiters:
-            return False
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Waiting))
-        condition._waiters.remove(waiter)
-        waiter.release()
-        return True
-    finally:
-        condition.release()
+        """End the threads that wait for others outside of a call. A strict run knows of none."""
 
 
 def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:

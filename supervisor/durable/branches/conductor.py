@@ -14,7 +14,7 @@ Always true:
 * A run is halted once. Steps that run go on and are stored. Then its branches are ended.
 
 Elsewhere: matching and order (journal/journal.py); a run that has caught up (progress.py), or cannot
-(inferred/stuck.py); its end (ending.py).
+(replay.py); its end (ending.py).
 """
 
 from __future__ import annotations
@@ -28,28 +28,25 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
-from supervisor.durable.branches.progress import Closed, Onward
-from supervisor.durable.branches.tree import upwards
+from supervisor.durable.branches.progress import Closed, Progress
+from supervisor.durable.branches.replay import Replay
+from supervisor.durable.branches.rest import Rest
 from supervisor.durable.branches.waits import Waits
-from supervisor.durable.inferred.busy_branches import Patience
-from supervisor.durable.inferred.code_digest import code_of
-from supervisor.durable.inferred.locks import AtLock
-from supervisor.durable.inferred.numbered import refuse_under_time_limit
-from supervisor.durable.inferred.stuck import Stuck
-from supervisor.durable.inferred.time_limits import AtLimit
-from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Hold, Timer, Unsure
+from supervisor.durable.host import Store, finish_on
+from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Event, Hold, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.notes import Notes
+from supervisor.durable.journal.numbered import refuse_under_time_limit
+from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
-from supervisor.model.steps import MAX_STEPS, WARN_STEPS
+from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
 from supervisor.runtime.log import get_logger
-from supervisor.worker.step_store import Store, finish_on
 
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
-    from supervisor.durable.branches.tree import Branch, Tree
-    from supervisor.worker.run import Run
+    from supervisor.durable.branches.tree import Tree
+    from supervisor.durable.host import Run
 
 T = TypeVar("T")
 
@@ -73,12 +70,12 @@ class Conductor:
     _poked: asyncio.Future[None] | None = None
     _warned_at = 0
     _clock = 0  # the `seen` of the latest delivery
-    _recipient: Branch | None = None  # whose delivery that was, if it was a message
 
     def __init__(self, run: Run, tree: Tree, store: Store) -> None:
         self.run = run
         self.tree = tree
         self.store = store
+        self.calls = run.calls = StepCalls()
         self.notes = Notes(run, store)
         self.running: set[Call] = set()
         self.outliving: set[asyncio.Future[Any]] = set()
@@ -92,17 +89,12 @@ class Conductor:
             self._open([])
 
     def _open(self, steps: Sequence[StoredStep]) -> None:
-        assert self.run.handler is not None
-        self.journal = Journal(self.tree, steps, code_of(self.run.handler.fn))
+        self.journal = self._journal_of(steps)
         self.loaded = True
-        assert self.run.calls is not None
-        self.run.calls.replayed = bool(steps)
-        for moment in () if steps or self.tree.early is None else self.tree.early.moments:
-            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
-            followers = [*map(BranchEnd, moment.followers)]
-            self.journal.see_at_once(calls, followers)
-            for call in (*calls, *followers):
-                self.notes.add(call)
+        self.calls.replayed = bool(steps)
+
+    def _journal_of(self, steps: Sequence[StoredStep]) -> Journal:
+        return Journal(self.tree, steps, "v1")
 
     # ---- parts that a handler without branches, waits and failures never needs
 
@@ -117,9 +109,9 @@ class Conductor:
         return Waits(self.run, self.store, self.journal, self.notes)
 
     @cached_property
-    def patience(self) -> Patience:
+    def rest(self) -> Rest:
         """Waits for branches."""
-        return Patience(self.run, self.tree)
+        return Rest(self.run, self.tree)
 
     @cached_property
     def unwinding(self) -> Unwinding:
@@ -127,13 +119,13 @@ class Conductor:
         return Unwinding(self.run, self.tree)
 
     @cached_property
-    def onward(self) -> Onward:
+    def progress(self) -> Progress:
         """Lets steps and waits begin."""
-        return Onward(self)
+        return Progress(self)
 
     @cached_property
-    def _stuck(self) -> Stuck:
-        return Stuck(self)
+    def _replay(self) -> Replay:
+        return Replay(self)
 
     # ---- what branches call
 
@@ -222,33 +214,12 @@ class Conductor:
         """Whether the order of events still matters."""
         return (self.halted is None or not self.unwinding.begun) and not self.tree.over and not self.run.finished
 
-    @property
-    def orders_locks(self) -> bool:
-        """Whether a branch has to wait for its turn in front of a lock."""
-        catches_up = not self.loaded or self.journal.wanted is not None or bool(self.pending.at_locks)
-        return catches_up and self.halted is None and self.orders
-
     async def in_turn(self, call: BranchEnd | Hold) -> None:
         """Return when it is the turn of a branch to end, or to go on."""
-        ends = isinstance(call, BranchEnd) and self.loaded
-        if ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call)):
-            return
         try:
             await self.ask(call)
         finally:
             call.branch.call = None
-
-    def _ends_with_message(self, end: Call) -> bool:
-        """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""
-        journal = self.journal
-        if end.branch.task is None or end.branch not in upwards(self._recipient) or self.halted is not None:
-            return False
-        if self.pending.fresh or journal.wanted is not None or journal.has_due:
-            return False
-        journal.see(end)
-        self.notes.add(end)
-        self._clock = journal.count
-        return True
 
     async def _turn(self, *calls: Call) -> Call:
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
@@ -279,9 +250,7 @@ class Conductor:
         if self.loaded:
             self.waits.discard(call)
         step = call.step
-        if isinstance(call, AtLock):
-            self.pending.at_locks.discard(call)
-        elif step is None or call.kind == "branch":
+        if step is None or call.kind == "branch":
             pass
         elif self.unwinding.begun or self.run.stop_reason is not None:  # the handler has not cancelled it
             if call.ran_s is not None:
@@ -299,6 +268,11 @@ class Conductor:
         if self.halted is None:
             self.halted = why.for_job(self.run.job) if isinstance(why, Unsure) else why
             self.run.leaves = leaves
+
+    def leave(self, outcome: Outcome) -> bool:
+        """Let the job leave its worker. Always True: something has happened."""
+        self.halt(Waiting(), outcome)
+        return True
 
     def must_stop(self) -> bool:
         """Whether the run no longer has its job, or is about to lose it."""
@@ -319,7 +293,7 @@ class Conductor:
     async def _conduct(self) -> None:
         try:
             while self._has_work():
-                await self.patience.settle()
+                await self.rest.settle()
                 try:
                     acted = await self._act()
                 except (asyncio.CancelledError, GeneratorExit):
@@ -328,7 +302,7 @@ class Conductor:
                     self.halt(error)
                     acted = True
                 if acted:
-                    self.patience.moved()
+                    self.rest.moved()
                 elif self._has_work():
                     await self._idle()
         finally:
@@ -344,7 +318,7 @@ class Conductor:
 
     async def _idle(self) -> None:
         least, most = _IDLE_S
-        seconds = min(most, max(least, self.patience.quiet_s / 4))
+        seconds = min(most, max(least, self.rest.quiet_s / 4))
         if self.halted is None and self.loaded and self.journal.wanted is None:
             seconds = min(seconds, max(least, self.waits.next_at - time.monotonic()))
         self._poked = asyncio.get_running_loop().create_future()
@@ -364,25 +338,22 @@ class Conductor:
         if not self.loaded:
             self._open(await self.store.load(self.run))
             return True
-        if self._look_up():
+        if self._look_up() or await self._release():
             return True
-        if pending.at_locks and (passes := pending.at_locks.take_due(self.journal)) is not None:
-            return await self.hand(passes)
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
-            if self.patience.is_too_soon(call):
+            if self.rest.is_too_soon(call):
                 return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
                 return await self.hand(call)
             return await self._repeat(call)
-        return await (self.onward.act() if self.journal.wanted is None else self._stuck.act())
+        return await (self.progress.act() if self.journal.wanted is None else self._replay.act())
 
     async def _repeat(self, first: Call) -> bool:
         """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
         call: Call | None = first
         while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
-            if isinstance(call, Timer):
-                self.journal.check_timer(call, self.pending.dropped)
+            self._check_repeated(call)
             await self.hand(call)
             call = self.journal.next_due()
         return True
@@ -398,7 +369,7 @@ class Conductor:
         self.unwinding.let_pass(self.tree.others)
         if self.closing:
             self.halt(Closed())
-        elif self.loaded and self.waits.open and self.patience.all_rest():  # the handler waits for such a branch
+        elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch
             name = next(iter(self.waits.open)).name
             self.halt(InvalidStep(self.run.job.kind, name, "job.transaction() has ended the job before it"))
         return self.halted is not None
@@ -428,12 +399,8 @@ class Conductor:
         for call in asked:
             if call.cancelled_at is not None:
                 continue
-            if isinstance(call, AtLock):
-                pending.at_locks.add(call)
-            elif isinstance(call, AtLimit):
-                if not call.is_late:
-                    self.deliver(call)
-                    goes_on = True
+            if isinstance(call, Hold):
+                goes_on = self._hold(call) or goes_on
             elif call.step is not None or self.journal.claim(call):
                 pending.sort(call, self.journal)
             elif isinstance(call, Timer):
@@ -441,6 +408,17 @@ class Conductor:
             else:
                 (pending.loose if call.is_action else pending.ended).append(call)
         return goes_on
+
+    def _hold(self, call: Hold) -> bool:
+        """Keep the branch of *call* waiting. True if it goes on at once."""
+        return False
+
+    async def _release(self) -> bool:
+        """Let a branch go on that `_hold` has kept, if it may."""
+        return False
+
+    def _check_repeated(self, call: Call) -> None:
+        """Raise Unsure if the stored outcome that *call* is about to get may be that of another one."""
 
     # ---- outcomes
 
@@ -451,7 +429,7 @@ class Conductor:
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
-        if isinstance(call, Timer):
+        if isinstance(call, Event):
             call.fire()
             return
         assert call.receiver is not None
@@ -463,15 +441,12 @@ class Conductor:
             call.future.set_result(call)
 
     async def hand(self, call: Call) -> bool:
-        """Deliver *call*. A thread gets the time to end, or to take its lock."""
+        """Deliver *call*. Always True: something has happened."""
         is_message = call.kind == "message" and call.stored.state == "done"
         if is_message and self.closing and self.journal.wanted is None:
             self.cancel(call)  # the handler has ended, and a task that it has left behind must not take this
             return True
-        self._recipient = call.receiver if is_message else None
         self.deliver(call)
-        if call.kind == "branch" and call.branch.task is None:
-            await (self.patience.thread_passed(call) if isinstance(call, AtLock) else self.patience.thread_ended(call))
         return True
 
     async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:

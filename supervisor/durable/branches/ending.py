@@ -20,7 +20,6 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from supervisor.db.connections.committed_step import AlreadyCommitted
-from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import Closed
 from supervisor.durable.branches.tree import upwards
@@ -83,7 +82,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
             ends = _if_incurable(steps, ends)
     steps.unawaited.close()
     if ends is None:  # middleware may have steps of its own
-        conductor.halted, conductor.closing, conductor.unwinding = None, False, Unwinding(run, tree)
+        conductor.halted, conductor.closing = None, False
+        del conductor.unwinding
     tree.root.ended = False
     return ends
 
@@ -118,13 +118,12 @@ def _slow(conductor: Conductor) -> bool:
 async def _restart(steps: WorkerSteps) -> BaseException:
     run = steps.run
     assert steps.restarts_with is not None
-    for call, task in steps.in_background:
-        if not task.noticed:  # the handler has not seen this message, so it waits again
-            call.step = call.stored._replace(state="woken", seen=CANCELLED)
-            steps.conductor.notes.add(call)
+    for call in steps.unnoticed_messages():  # they wait again
+        call.step = call.stored._replace(state="woken", seen=CANCELLED)
+        steps.conductor.notes.add(call)
     try:
         await steps.conductor.notes.flush()
-        await steps.offers.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
+        await steps.host.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
     except BaseException as error:
         return error
     run.leaves = Outcome(JobEvent.WAITING)

@@ -1,6 +1,6 @@
 """The calls of a run that have neither begun nor got their outcome, sorted by what they wait for.
 
-Elsewhere: when they go on (conductor.py, inferred/stuck.py); those whose outcome an earlier run has seen
+Elsewhere: when they go on (conductor.py, replay.py); those whose outcome an earlier run has seen
 (journal/journal.py).
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from supervisor.durable.inferred.locks import Queue
 from supervisor.durable.journal.call import CANCELLED, Call
 
 if TYPE_CHECKING:
@@ -34,14 +33,11 @@ class Pending:
         """With an outcome that has no place in the order yet."""
         self.fresh: deque[Call] = deque()
         """With an outcome that has got its place in this run."""
-        self.at_locks = Queue()
         self.stale = False
         """Whether some of them were cancelled since `tidy`."""
 
     def __bool__(self) -> bool:
-        return any(
-            (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.at_locks)
-        )
+        return any((self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh))
 
     def sort(self, call: Call, journal: Journal) -> None:
         """Put *call* where its stored step says."""

@@ -2,14 +2,14 @@
 
 Always true: the job leaves its worker only when all branches rest, or when the worker drains.
 
-Elsewhere: outcomes and their order (conductor.py); a run that does not catch up (inferred/stuck.py).
+Elsewhere: outcomes and their order (conductor.py); a run that does not catch up (replay.py).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.durable.journal.call import BranchEnd, Unsure
+from supervisor.durable.journal.call import Unsure
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
@@ -25,7 +25,7 @@ class Closed(Waiting):
     """The handler has returned, and its other branches have ended or wait."""
 
 
-class Onward:
+class Progress:
     """Takes one run beyond what earlier runs have done."""
 
     def __init__(self, conductor: Conductor) -> None:
@@ -40,7 +40,7 @@ class Onward:
         calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
         runs = any(not call.waits for call in calls)
         if of.store.draining() and (runs or (waits.paused and not of.running)):
-            return self._leave(_AT_ONCE)
+            return of.leave(_AT_ONCE)
         starting: list[Call] = []
         admits = bool(calls) and (not runs or of.store.holds())
         if admits:
@@ -79,8 +79,8 @@ class Onward:
         waits, closes = of.waits, of.closing and not of.waits.paused
         if not (closes or of.pending.dropped or waits.are_long):
             return False
-        if not of.patience.all_rest(sleeps=not closes, timers=not closes):
-            return of.store.draining() and bool(waits.open) and self._leave(_AT_ONCE)
+        if not of.rest.all_rest(sleeps=not closes, timers=not closes):
+            return of.store.draining() and bool(waits.open) and of.leave(_AT_ONCE)
         if closes:
             for call in [*waits.open, *waits.timers]:
                 of.cancel(call)
@@ -93,20 +93,5 @@ class Onward:
                 )
             of.pending.revive()
         elif await waits.hand_over():
-            self._leave(waits.outcome(of.patience.back_in_s))
+            of.leave(waits.outcome(of.rest.back_in_s))
         return True
-
-    def _leave(self, outcome: Outcome) -> bool:
-        self._note_limits_kept()
-        self._of.halt(Waiting(), outcome)
-        return True
-
-    def _note_limits_kept(self) -> None:
-        """Nothing shows that a branch was in time if it has made no call since. So store an event that no run asks for.
-
-        A later run passes over it only when all branches rest, and until then no new time limit fires.
-        """
-        of, tree = self._of, self._of.tree
-        if any(one.in_time_at == one.lineage.calls for one in (tree.root, *list(tree.others))):
-            of.journal.see(rested := BranchEnd(tree.root))
-            of.notes.add(rested)

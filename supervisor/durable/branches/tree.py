@@ -14,60 +14,31 @@ Elsewhere: how branches are noticed (inferred/watch.py); whether one can go on b
 from __future__ import annotations
 
 import asyncio
-import os
-import sysconfig
 import threading
-import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Executor, Future
-from functools import lru_cache
 from hashlib import blake2b
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
-
-from supervisor.durable.inferred.first_run import Early
-from supervisor.model.job import Job
+from types import coroutine
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 if TYPE_CHECKING:
-    from supervisor.durable.branches.conductor import Conductor
-    from supervisor.durable.inferred.later_run import EarlierRuns
     from supervisor.durable.journal.call import Call, Timer
+
+T = TypeVar("T")
 
 STRANGER: Final = "/?"
 """In the name of a branch that was not started in a way that inferred/watch.py notices."""
 
 _LONGEST_NAME: Final = 120
-_MOST_WITHOUT_STEPS: Final = 1000
-_LIBRARIES: Final = (
-    *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
-    str(Path(__file__).parents[2]) + os.sep,
-    "<frozen",
-)
 
 running: Final[dict[asyncio.Task[Any] | int, Branch]] = {}
 """The branches of all runs in this process, by their task or the id of their thread."""
-
-
-def is_library(module: Mapping[str, Any], package: str) -> bool:
-    """Whether the module with these globals is installed code, and not of the application's *package*."""
-    return str(module.get("__name__")).partition(".")[0] != package and _is_installed(module.get("__file__", ""))
-
-
-@lru_cache(4096)
-def _is_installed(path: str | None) -> bool:
-    return path is None or path.startswith(_LIBRARIES) or "-packages" + os.sep in path
 
 
 def here() -> asyncio.Task[Any] | int:
     """The caller's key in `running`."""
     loop = asyncio._get_running_loop()
     return (loop and asyncio.current_task(loop)) or threading.get_ident()
-
-
-def outside_of_steps(thread: int | None = None) -> Branch | None:
-    """The branch that the caller is in, or that of its *thread*, unless it is in a step."""
-    branch = running.get(thread or here()) if running else None
-    return None if branch is None or branch.call is not None or branch.tree.over else branch
 
 
 def upwards(branch: Branch | None) -> Iterator[Branch]:
@@ -83,18 +54,6 @@ def lineages_of(name: str) -> Iterator[str]:
     while name:
         name = name.rpartition("/")[0]
         yield name
-
-
-class Alarm(NamedTuple):
-    """A timer of the application's code that the journal cannot take over. *at* is monotonic."""
-
-    at: float
-    handle: asyncio.TimerHandle
-    is_sleep: bool
-
-    def is_set(self, now: float) -> bool:
-        """Whether it is still to go off."""
-        return self.at > now and not self.handle.cancelled()
 
 
 class Lineage:
@@ -140,13 +99,15 @@ class Branch:
     knows_job = False
     """Whether its function is an inner one, or has the `Job` among its arguments."""
     serves = False
-    """Whether a library has started it, and it makes calls of a series (calls/series.py)."""
+    """Whether a library has started it, and it makes calls of a series (inferred/series.py)."""
     is_stranger = False
     """Whether it is only known while it is in a call."""
     label = ""
     """The name of its function."""
     ordinal = 1
     """Which start of its function it is for its parent."""
+    waiters = 0
+    """How many branches wait for it through `job`."""
     ended = False
     began_at = ended_at = 0
     """By the count of `Tree.moves`."""
@@ -166,28 +127,13 @@ class Branch:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether something waits for its end, apart from the callback of inferred/watch.py."""
-        return self.pool is not None or len(self.callbacks) > 1
-
-    @property
-    def callbacks(self) -> list[object]:
-        """What its task calls when it is done."""
-        return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
+        """Whether another branch waits for its end."""
+        return self.waiters > 0
 
     @property
     def function_names(self) -> tuple[str, ...]:
         """The names of its function and of those of its parents. The workers of a pool have the same."""
         return tuple(branch.label for branch in upwards(self))
-
-    @property
-    def fingerprint(self) -> int:
-        """A hash for its task or future that is the same in all runs. So a set of them has the same order."""
-        return zlib.crc32(f"{self.tree.job_id}{self.lineage.name}".encode())
-
-    @property
-    def has_ordered_end(self) -> bool:
-        """Whether the journal says when it ends. Of the many tasks of a crawl that have no steps, only the first do."""
-        return self.own and not self.serves and (self.durable or self.ordinal <= _MOST_WITHOUT_STEPS)
 
     @property
     def belongs(self) -> bool:
@@ -210,23 +156,19 @@ class Tree:
         package: The top package of the handler's module.
     """
 
+    branch_class: ClassVar[type[Branch]] = Branch
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of the handler, if that is async."""
     loop_thread: int | None = None
     """The thread of that loop, while the handler runs. Asking Python 3.11 for the running loop takes a system call."""
     root_key: asyncio.Task[Any] | int | None = None
     """The task or the thread of the handler, once that has begun."""
-    conductor: Conductor | None = None
-    earlier: EarlierRuns | None = None
-    """None in the first run of a job."""
-    early: Early | None = None
-    """What has happened while there was no conductor."""
     renames: dict[str, str] | None = None
     """The family of each name that is not its own family (`family_of`)."""
     moves = 0
     """Grows whenever a branch begins, goes on or ends."""
-    strayed = False
-    """Whether any branch has awaited something unknown to the journal."""
+    strayed = True
+    """Whether any branch may have awaited something unknown to the journal."""
     cancels = 0
     """How many of its tasks were cancelled."""
     over = False
@@ -235,12 +177,11 @@ class Tree:
     def __init__(self, package: str, job_id: int) -> None:
         self.job_id = job_id
         self.package = package
-        self.root = Branch(self, None, Lineage(""), own=True)
+        self.root = self.branch_class(self, None, Lineage(""), own=True)
         self.others: dict[Branch, None] = {}
         """The other branches that have not ended."""
         self.timers: dict[Timer, None] = {}
         """The time limits that the handler has set, until the conductor takes them over."""
-        self.alarms: list[Alarm] = []
         self.unawaited: dict[int, Any] = {}
         """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
         self.asking: set[int] = set()
@@ -249,21 +190,20 @@ class Tree:
         """What the functions of steps do in threads."""
         self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
-    def spawn(self, parent: Branch, function: Any, args: Iterable[object] = (), *, own: bool, mark: str = "") -> Branch:
-        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread.
+    def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True) -> Branch:
+        """Note that *parent* starts a branch.
 
         Args:
+            label: A slash, and its name or that of its function.
             mark: Tells it from its siblings, if they do not start in a fixed order.
         """
-        label = "/" + str(getattr(function, "__name__", "")).replace(" ", "") if function is not STRANGER else STRANGER
         ordinal = parent.lineage.use(f" {label}{mark}")
         name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
-        branch = Branch(self, parent, self._spare.pop(name) if name in self._spare else Lineage(name), own=own)
+        lineage = self._spare.pop(name) if name in self._spare else Lineage(name)
+        branch = self.branch_class(self, parent, lineage, own=own)
         branch.label, branch.ordinal = label, ordinal
-        inner = "<" in str(getattr(function, "__qualname__", ""))
-        branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         self.others[branch] = None
         branch.began_at = self.moves = self.moves + 1
         return branch
@@ -277,10 +217,6 @@ class Tree:
         self.others.pop(branch, None)
         branch.ended_at = self.moves = self.moves + 1
 
-    def so_far(self) -> Early:
-        """`early`, which any thread may be the first to need."""
-        return self.early or vars(self).setdefault("early", Early())
-
     @property
     def alone(self) -> bool:
         """Whether the handler has no other branch, apart from those of libraries."""
@@ -292,6 +228,9 @@ class Tree:
         Steps that once had the same name are one family. It has the present name of the first of them.
         """
         return self.renames.get(name, name) if self.renames else name
+
+    def suspends(self, future: Any) -> None:
+        """A task awaits *future* outside of a call, while none has `strayed`."""
 
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""
@@ -306,3 +245,30 @@ class Tree:
         spare = next((key for key, one in list(self._spare.items()) if one.name == name), name)
         branch.lineage = self._spare.get(spare) or Lineage(name)
         self._spare[spare] = own
+
+
+@coroutine
+def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+    """Await *coro* for *branch*, and note each time that it goes on, and what it awaits then."""
+    tree = branch.tree
+    go_on: Callable[[Any], Any] = coro.send
+    sent: Any = None
+    while True:
+        tree.moves += 1
+        branch.awaits = None
+        try:
+            awaits = branch.awaits = go_on(sent)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+        finally:
+            sent = None  # an error would refer to this frame
+        if not tree.strayed and branch.call is None and awaits is not None:
+            tree.suspends(awaits)
+        try:
+            go_on, sent = coro.send, (yield awaits)
+        except GeneratorExit:
+            coro.close()
+            raise
+        except BaseException as error:
+            go_on, sent = coro.throw, error

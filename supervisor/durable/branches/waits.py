@@ -22,10 +22,9 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
+    from supervisor.durable.host import Run, Store
     from supervisor.durable.journal.journal import Journal
     from supervisor.durable.journal.notes import Notes
-    from supervisor.worker.run import Run
-    from supervisor.worker.step_store import Store
 
 IN_PLACE_S: Final = 5.0
 """A job stays in its worker for a pause of up to this length."""

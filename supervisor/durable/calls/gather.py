@@ -1,6 +1,6 @@
 """What `job.gather` accepts, what it stores as its value, and what it returns.
 
-    check --> Children.gather --the jobs have ended--> Children.gathered --> outcome --> the step's value
+    check --> Store.gather --the jobs have ended--> Store.gathered --> outcome --> the step's value
     the step's value, in this run and in later ones --> whole --> value --> the results, or JobsFailed
 
 The step's value is one of these:
@@ -22,10 +22,11 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from pydantic_core import from_json, to_json
 
+from supervisor.durable.host import Store
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
@@ -34,7 +35,7 @@ from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEAD
 
 if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
-    from supervisor.worker.run import Run
+    from supervisor.durable.host import Run
 
 _APART: Final = '{"apart":'
 _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
@@ -43,23 +44,6 @@ _NO_RESULT: Final = (
     "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
     "not returned after job.transaction()"
 )
-
-
-class Children(Protocol):
-    """What a store of steps offers for gathers."""
-
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
-        """Enqueue *jobs* for a stored step, unless that has happened. Call it in each run that waits for them.
-
-        Raises:
-            InvalidStep: The jobs are refused, and none was enqueued.
-            LeaseLost: The run has lost its job.
-        """
-        ...
-
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
-        """How the jobs of a step have ended, in their order. A step that is done no longer knows its *ids*."""
-        ...
 
 
 def check(run: Run, name: str, jobs: Sequence[NewJob]) -> None:
@@ -107,7 +91,7 @@ def outcome(run: Run, name: str, jobs: Sequence[NewJob], ended: Sequence[Gathere
     return "done", f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
 
 
-async def whole(store: Children, run: Run, name: str, number: int, text: str) -> str:
+async def whole(store: Store, run: Run, name: str, number: int, text: str) -> str:
     """Return the stored value *text* with the results in it. Almost always they are, and nothing is awaited.
 
     Raises:

@@ -20,13 +20,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final
 
 from supervisor.adapters import step_writes
-from supervisor.durable.branches.tree import here
+from supervisor.durable.branches.tree import follow, here
+from supervisor.durable.calls.caller import Caller, UserCall
 from supervisor.durable.calls.stream import trying
-from supervisor.durable.inferred.branch_states import awaits_thread
-from supervisor.durable.inferred.watch import follow
 from supervisor.durable.journal.call import Call, Procedure, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.losses import first_loss
@@ -37,10 +36,6 @@ from supervisor.model.return_values import Returned, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
-from supervisor.worker.frameworks import atomic_blocks
-
-if TYPE_CHECKING:
-    from supervisor.durable.calls.steps import WorkerSteps
 
 log = get_logger("worker")
 _NO_BLOCK: Final = nullcontext()
@@ -50,7 +45,7 @@ _NO_BLOCK: Final = nullcontext()
 class StepFunction:
     """One step with a function. The fields from `function` on are the arguments of `Job.step`."""
 
-    steps: WorkerSteps
+    steps: Caller
     call: Call
     form: Returned
     function: Callable[..., Any]
@@ -183,7 +178,8 @@ class StepFunction:
             yield conductor.end(call)
 
 
-class Invocation(NamedTuple):
+@dataclass(slots=True)
+class Invocation(UserCall):
     """Call the user's function for a step: *what* is "step", or "find" to learn whether it has happened."""
 
     of: StepFunction
@@ -193,13 +189,13 @@ class Invocation(NamedTuple):
 
     def in_thread(self) -> Any:
         """Call it in the thread of its branch."""
-        call, offers = self.of.call, self.of.steps.offers
+        call, host = self.of.call, self.of.steps.host
         outer = inside_step.set(call)
         try:
-            of_django = {block[0] for block in atomic_blocks() if block not in offers.outer_blocks}
-            with offers.traces.step(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
+            of_django = host.open_connections()
+            with host.span(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
                 value = self.function(*self.of.args)
-                return offers.steps.await_for_thread(self._in_time(value)) if inspect.isawaitable(value) else value
+                return host.steps.await_for_thread(self._in_time(value)) if inspect.isawaitable(value) else value
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
@@ -209,7 +205,7 @@ class Invocation(NamedTuple):
         call, function = self.of.call, self.function
         outer = inside_step.set(call)
         try:
-            with self.of.steps.offers.traces.step(self.what, call.name, call.stored.number), self._guard(()):
+            with self.of.steps.host.span(self.what, call.name, call.stored.number), self._guard(()):
                 if call.in_series and not call.only_asks and _is_async(function):
                     return await self._in_task()
                 if self.of.timeout_s is None:
@@ -237,7 +233,7 @@ class Invocation(NamedTuple):
         call, run = self.of.call, self.of.steps.run
         call.limit_at = time.monotonic() + seconds
         try:
-            with self.of.steps.offers.step_limits.until(run, call.limit_at):
+            with self.of.steps.host.kill_after(run, call.limit_at):
                 yield
         except asyncio.CancelledError as stopped:
             task = here()
@@ -266,7 +262,7 @@ class Invocation(NamedTuple):
         try:
             return await asyncio.shield(work)
         except asyncio.CancelledError:
-            if not work.done() and not awaits_thread(work.get_coro()):
+            if not work.done() and not self.of.steps.conductor.rest.awaits_thread(work):
                 work.cancel()
                 return await work
             self._outlives(work)

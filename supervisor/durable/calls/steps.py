@@ -1,8 +1,5 @@
 """What a handler calls: steps, waits and keys. `Job` (model/job.py) describes them for users.
 
-Each is written once, as a generator (`_step`, `_wait`, ...). It yields what has to be awaited or called: `on_loop` does
-that for code on the event loop, `in_thread` for code in a thread.
-
 Always true:
 
 * What a call returns or raises was stored before. A value was also read back, so the first run gets the same as later
@@ -16,32 +13,20 @@ Elsewhere: when a call may go on (branches/conductor.py); transactions (transact
 from __future__ import annotations
 
 import asyncio
-import inspect
-import threading
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
-from uuid import UUID, uuid5
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from supervisor.adapters.operation import drive, drive_async
 from supervisor.client.inheriting import with_inherited
-from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.tree import STRANGER, Branch, Tree, here, running
 from supervisor.durable.calls import gather, undo
-from supervisor.durable.calls.missing_await import Unawaited
-from supervisor.durable.calls.series import WorkerSeries, asking
-from supervisor.durable.calls.step import Invocation, StepFunction
+from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.calls.transaction import WorkerStepTransaction
-from supervisor.durable.inferred.items import digest_of_item
-from supervisor.durable.inferred.watch import MessageTask
-from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure, label_of
-from supervisor.durable.journal.origin import Origin, digest_of, digest_of_jobs, item_of
-from supervisor.durable.sites import StepCalls
-from supervisor.durable.values import stored_errors
+from supervisor.durable.journal.call import Call, Procedure, label_of
+from supervisor.durable.journal.origin import digest_of_jobs
 from supervisor.durable.values.forms import ANYTHING, form_of
-from supervisor.errors import InvalidJob, InvalidStep, MessageTimeout, SignalTimeout
+from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
 from supervisor.model.new_job import MAX_TRIES, NewJob
@@ -52,52 +37,20 @@ from supervisor.model.steps import (
     MAX_SIGNALS,
     MAX_STEP_NAME_BYTES,
     Afresh,
+    Series,
     Signal,
     Waiting,
-    forgotten_uses,
     inside_step,
-    round_of,
-    undone_by,
-    undone_steps,
 )
-from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
-    from supervisor.worker.job_services import Offers
-    from supervisor.worker.run import Run
 
-_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
 _LOOK_S: Final = 0.002
-_BREATH: Final = 200
-"""A run that only reads its steps lets other jobs use the event loop after so many."""
 
 
-log = get_logger("worker")
-
-
-class WorkerSteps:
+class WorkerSteps(Caller):
     """The steps of one run."""
-
-    def __init__(self, run: Run, tree: Tree, offers: Offers) -> None:
-        self.run = run
-        self.offers = offers
-        self._tree = tree
-        self.calls = run.calls = StepCalls()
-        self.conductor = tree.conductor = Conductor(run, tree, offers.steps)
-        self.unawaited = Unawaited(self.conductor)
-        self.restarts_with: str | None = None
-        """The payload with which the job is to start afresh."""
-        self.skipped_block: str | None = None
-        """The latest transaction whose block did not run, because an earlier run had committed it."""
-        self.incurable: list[tuple[BaseException, str]] = []
-        """Errors that each retry would raise again, and what a person can do about them."""
-        self.in_background: list[tuple[Call, MessageTask]] = []
-        """The messages that came to a task for which nothing waited."""
-        self._names: set[str] = set()  # those that are checked
-        self._formers: dict[str, list[str]] = {}
-        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that has given it
-        self._strangers: dict[Any, Branch] = {}
 
     # ---- what a handler calls
 
@@ -128,38 +81,6 @@ class WorkerSteps:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
         return self._drive(call, tries.procedure())
-
-    def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
-        """Let the steps *name* get what is stored under the names *formerly*."""
-        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-        formers = self._formers.setdefault(name, [])
-        for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
-            self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
-            if former in (name, TIMER, BRANCH_END):
-                self.refuse(name, f"{former!r} cannot be its former name: the step or the journal uses it")
-            if former not in formers:
-                formers.append(former)
-        self._join_family(name)
-
-    def _names_of(self, name: str) -> list[str]:
-        """All names that the step *name* has had, the oldest first."""
-        return [*self._formers.get(name, ()), name]
-
-    def _join_family(self, name: str) -> None:
-        """Let steps that once had one name take their turns together, as they did then."""
-        names, renames = self._names_of(name), self._tree.renames or {}
-        users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
-        family = users[0]
-        counted_apart = name in self._names and renames.get(name, name) != family
-        for one, user in zip(names, users, strict=True):
-            if user != name and (counted_apart or self._names_of(user)[0] != names[0]):
-                self.refuse(
-                    name,
-                    f"{one!r} is a name or a former name of step {user!r} too, so it is unknown whose stored step is "
-                    "whose. Steps that share a name need the same oldest name, at each use: choose another name",
-                )
-        renames.update({one: family for one in names if one != family})
-        self._tree.renames = renames
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Take back a step of the job that this one follows."""
@@ -212,7 +133,7 @@ class WorkerSteps:
         call = self.new_call(topic, "message")
         if timeout is not None:
             call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
-        return self._drive(call, self._receive(call))
+        return self._drive(call, self._wait(call))
 
     def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
         """Run *jobs* and give their results."""
@@ -243,52 +164,9 @@ class WorkerSteps:
         self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
         return self.conductor.notes.opened_streams().writer(call, name, self.refuse)
 
-    def series(self, *, for_parent: bool) -> WorkerSeries:
-        """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""
-        return WorkerSeries(self, self._branch(), for_parent=for_parent)
-
-    def key(self, name: str | None) -> str:
-        """A key that names a step of this job for ever: the one that runs, or the next one of this name."""
-        inside = inside_step.get()
-        if isinstance(inside, Call) and name in (None, inside.name):
-            return self.key_of(inside)
-        if name is None:
-            self.refuse("step_key", "outside of a step, give the name of the step that comes next")
-        branch = inside.branch if isinstance(inside, Call) else self._branch()
-        turn = branch.lineage.uses.get(self._tree.family_of(name), 0) + 1
-        key = self._key(name, branch.lineage.name, turn)
-        branch.keys = {**(branch.keys or {}), name: key}
-        return key
-
-    def key_of(self, call: Call) -> str:
-        """The key of *call*, which has its stored step."""
-        step = call.stored
-        if step.origin is None:
-            return self._key(call.name, "", step.number)
-        origin = Origin.read(step.origin)
-        for name in self._names_of(call.name) if self._undone else ():
-            # A pool may hand out its items anew. A forgotten one takes its key along, and no other one gets that key.
-            uses, item = forgotten_uses(self._undone, name), item_of(origin.digest)
-            if item in uses and self.conductor.journal.is_first_for_item(call, item):
-                turn, _, branch = uses[item].partition(" ")
-                return self._key(call.name, branch, int(turn))
-            if f"{origin.turn} {origin.branch}" in uses.values():
-                return self._key(call.name, origin.branch, origin.turn, f"for {item} ")
-        return self._key(call.name, origin.branch, origin.turn)
-
-    def _key(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        job = self.run.job
-        round_ = round_of(job.headers)
-        where = f"round {round_}{branch} " if round_ or branch else ""
-        names = self._names_of(name)  # a call that was lost may have used the key of the oldest one
-        undone = [undone_by(self._undone, one, branch, turn) for one in names]
-        if follow_ups := [str(one) for one in undone if one is not None]:
-            where += f"undone by {' '.join(follow_ups)} "
-        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
-
-    @cached_property
-    def _undone(self) -> dict[str, Any]:
-        return undone_steps(self.run.job.headers)
+    def series(self, *, for_parent: bool) -> Series:
+        """Refuse: only a guess says what the tasks of a library wait for."""
+        self.refuse("agent", 'it makes steps in tasks of its own: give its handler `replay="inferred"`')
 
     # ---- the end of the job in a transaction of the handler
 
@@ -334,12 +212,6 @@ class WorkerSteps:
         yield from self.ask(call)
         return self._outcome(call)
 
-    def _receive(self, call: Call) -> Procedure:
-        value = yield from self._wait(call)
-        if (receiver := call.receiver) and isinstance(receiver.task, MessageTask) and not receiver.is_awaited:
-            self.in_background.append((call, receiver.task))
-        return value
-
     def _first(self, calls: list[Call]) -> Procedure:
         for call in calls:
             call.receiver = calls[0].receiver
@@ -357,160 +229,13 @@ class WorkerSteps:
         yield from self.ask(call)
         step, run = call.stored, self.run
         try:
-            text = yield gather.whole(self.offers.steps, run, step.name, step.number, step.value or "")
+            text = yield gather.whole(self.host.steps, run, step.name, step.number, step.value or "")
         except Exception as error:
             yield self.conductor.stop_at(call, error)
         try:
-            return gather.value(run, call.label, step.state, text, self.offers.handlers)
+            return gather.value(run, call.label, step.state, text, self.host.handlers)
         except InvalidStep as error:
             yield self.conductor.stop_at(call, error)
         except Exception as error:
             call.error = error
             raise
-
-    def ask(self, call: Call) -> Procedure:
-        """Return when *call* is delivered, or when its function may run."""
-        if not self.conductor.at_once(call):
-            yield self.conductor.ask(call)
-        elif call.delivered and call.lineage.calls % _BREATH == 0 and self._on_loop():
-            yield asyncio.sleep(0)
-
-    def error_of(self, call: Call) -> BaseException:
-        """What the failed *call* raises: the error itself in the run in which it happened, later one like it."""
-        if call.error is None:
-            step, refuse = call.stored, partial(self.refuse, call.label)
-            if step.value is None:
-                call.error = stored_errors.from_text(step.last_error or "", refuse)
-            else:
-                call.error = stored_errors.decode(step.value, refuse)
-        return call.error
-
-    # ---- calls
-
-    def new_call(self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None) -> Call:
-        """Check and count a call of the present branch."""
-        if type(name) is not str or name not in self._names:
-            self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-            if name in (TIMER, BRANCH_END):
-                self.refuse(name, "the journal uses this name itself: choose another one")
-            if self._tree.renames and name in self._tree.renames:
-                self._join_family(name)
-            self._names.add(name)
-        self._check_place(name)
-        if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
-            self.refuse(missing.step, missing.reason)
-        caller, series = self._branch(), asking.get()
-        branch = caller if series is None else series.branch
-        branch.becomes_durable()
-        key = branch.keys.pop(name, None) if branch.keys else None
-        call = Call(branch, name, kind)
-        if series is not None:
-            series.adopt(call, caller)
-        if args or function is not None:
-            call.digest, call.key = digest_of(self.run.job.id, args, function, key), key
-        elif series is None and kind != "jobs":
-            call.digest = digest_of_item(self.run.job.id, self._tree.package)
-        return call
-
-    def _check_place(self, name: str) -> None:
-        outer = inside_step.get()
-        if isinstance(outer, Call) and outer.branch.tree is self._tree:
-            self.refuse(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
-        if self._tree.over and self._branch() is not self._tree.root:
-            log.error(
-                "step.too_late",
-                step=name,
-                reason="a task or a thread asked for it after its handler had ended",
-                did="did not run it",
-                remedy="let the handler wait for the tasks and threads that it starts",
-            )
-            raise asyncio.CancelledError if asyncio._get_running_loop() else Waiting
-
-    def _branch(self) -> Branch:
-        """The branch that the caller is in."""
-        tree = self._tree
-        key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
-        branch = running.get(key) or running.get(threading.get_ident())
-        if branch is not None and branch.tree is tree:
-            return branch
-        if tree.root_key in (None, key):  # middleware, before or after the handler
-            return tree.root
-        if key not in self._strangers:  # it was not started in a way that inferred/watch.py notices
-            self._strangers[key] = stranger = tree.spawn(tree.root, STRANGER, own=True)
-            stranger.is_stranger = True
-            del tree.others[stranger]
-        return self._strangers[key]
-
-    def refuse(self, name: str, reason: str) -> NoReturn:
-        """Halt the run, and raise InvalidStep."""
-        error = InvalidStep(self.run.job.kind, name, reason)
-        self.conductor.halt(error)
-        raise error
-
-    def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        try:
-            return check(*args, **options)
-        except InvalidJob as error:
-            reason = f"{error.field} {error.reason}"
-        self.refuse(name, reason)
-
-    # ---- on the event loop, or in a thread
-
-    def _on_loop(self) -> bool:
-        """Whether the caller runs on the event loop of the conductor, which it must not block."""
-        if threading.get_ident() == self._tree.loop_thread:
-            return True
-        loop = asyncio._get_running_loop()
-        return loop is not None and (loop is self._tree.loop or loop is self.offers.steps.loop or self._awaits_early())
-
-    def _awaits_early(self) -> bool:
-        """Whether the caller is middleware before an async handler."""
-        return self._tree.root_key is None and self.run.handler is not None and self.run.handler.is_async
-
-    def _drive(self, call: Call, procedure: Procedure) -> Any:
-        if not self._on_loop():
-            return self.in_thread(call, procedure)
-        coroutine = self.on_loop(call, procedure)
-        self.unawaited.add(call, coroutine)
-        return coroutine
-
-    def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
-        """Carry out *procedure* in the current task."""
-        coroutine: Any = drive_async(self._received(call, procedure), _awaitable)
-        coroutine.__name__, coroutine.__qualname__ = "step", call.name  # for the names of branches, and for warnings
-        return coroutine  # type: ignore[no-any-return]
-
-    def in_thread(self, call: Call, procedure: Procedure) -> Any:
-        """Carry out *procedure* in the current thread."""
-        if self._on_loop():
-            self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
-        if asyncio._get_running_loop() is not None and self._is_wrapped_async():
-            self.refuse(
-                call.name, "the handler runs in an event loop of its own: let its decorator return the coroutine"
-            )
-        return drive(self._received(call, procedure), self._take)
-
-    def _is_wrapped_async(self) -> bool:
-        return self.run.handler is not None and inspect.iscoroutinefunction(inspect.unwrap(self.run.handler.fn))
-
-    def _received(self, call: Call, procedure: Procedure) -> Procedure:
-        """Carry out *procedure* for the branch that awaits *call*."""
-        self.unawaited.begun(call)
-        receiver = call.receiver = self._branch()
-        receiver.becomes_durable()
-        if receiver.is_stranger:
-            self._tree.others[receiver] = None
-        try:
-            return (yield from procedure)
-        finally:
-            if call not in self.conductor.running:  # else the block of a transaction runs now
-                receiver.call = None
-                if receiver.is_stranger:
-                    self._tree.others.pop(receiver, None)
-
-    def _take(self, what: Any) -> Any:
-        return what.in_thread() if type(what) is Invocation else self.conductor.finish(what)
-
-
-def _awaitable(what: Any) -> Any:
-    return what.on_loop() if type(what) is Invocation else what

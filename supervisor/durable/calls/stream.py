@@ -27,9 +27,8 @@ from supervisor.model.payload import encode_value
 from supervisor.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
 
 if TYPE_CHECKING:
+    from supervisor.durable.host import Run, Store
     from supervisor.durable.journal.call import Call
-    from supervisor.worker.run import Run
-    from supervisor.worker.step_store import Store
 
 trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
 """The `Call.this_try` of the try that the caller was started in."""

@@ -16,12 +16,13 @@ import inspect
 import sys
 import time
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
 from supervisor.db.queries.last_statement import LastStatement
 from supervisor.db.queries.steps import StepNote, noted
+from supervisor.durable.calls.caller import Caller
 from supervisor.durable.calls.transaction_timeout import BlockLimit
 from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, digest_of_block
 from supervisor.durable.journal.call import Call, Procedure
@@ -34,9 +35,6 @@ from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 from supervisor.worker.transactions import HandlerTransaction
-
-if TYPE_CHECKING:
-    from supervisor.durable.calls.steps import WorkerSteps
 
 _STOP: Final = "stop"
 KEEP_VALUE: Final = (
@@ -52,8 +50,8 @@ class WorkerStepTransaction(HandlerTransaction):
         value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
     """
 
-    def __init__(self, steps: WorkerSteps, call: Call, timeout_s: float | None) -> None:
-        super().__init__(steps.run, steps.offers.transactions)
+    def __init__(self, steps: Caller, call: Call, timeout_s: float | None) -> None:
+        super().__init__(steps.run, steps.host.transactions)
         self._steps = steps
         self._call = call
         self._timeout_s = timeout_s
@@ -155,7 +153,7 @@ class WorkerStepTransaction(HandlerTransaction):
             return False
         self._began = time.monotonic()
         inside_step.set(call)
-        self._span = self._steps.offers.traces.step("transaction", call.name, call.stored.number)
+        self._span = self._steps.host.span("transaction", call.name, call.stored.number)
         self._span.__enter__()
         return True
 

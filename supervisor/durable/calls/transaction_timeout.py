@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.cancelling import cancelled_when
+from supervisor.durable.calls.caller import Caller
 from supervisor.durable.calls.step import too_late
 
 if TYPE_CHECKING:
-    from supervisor.durable.calls.steps import WorkerSteps
     from supervisor.durable.journal.call import Call
     from supervisor.errors import StepTimeout
 
@@ -33,13 +33,13 @@ class BlockLimit:
 
     _timeout: asyncio.Timeout
 
-    def __init__(self, steps: WorkerSteps, call: Call, seconds: float) -> None:
+    def __init__(self, steps: Caller, call: Call, seconds: float) -> None:
         self._run = steps.run
         self._call = call
         self._seconds = seconds
         self._open = ExitStack()
         call.limit_at = time.monotonic() + seconds
-        self._open.enter_context(steps.offers.step_limits.until(steps.run, call.limit_at))
+        self._open.enter_context(steps.host.kill_after(steps.run, call.limit_at))
 
     async def begin_on_loop(self) -> None:
         """Cancel the present task at the limit."""

@@ -26,7 +26,8 @@ from itertools import pairwise, takewhile
 from types import AsyncGeneratorType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
-from supervisor.durable.branches.tree import Branch, Tree, is_library, lineages_of
+from supervisor.durable.branches.tree import Branch, Tree, lineages_of
+from supervisor.durable.inferred.libraries import is_library
 
 TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
 _LOCKS: Final = "supervisor.durable.inferred.locks"

@@ -17,16 +17,16 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from supervisor.durable.branches.tree import Alarm, Tree
-from supervisor.durable.inferred.branch_states import BranchStates
+from supervisor.durable.branches.rest import Rest
+from supervisor.durable.branches.tree import Tree
+from supervisor.durable.inferred.branch_states import BranchStates, awaits_thread
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
-    from supervisor.durable.branches.tree import Branch
+    from supervisor.durable.host import Run
     from supervisor.durable.journal.call import Call
-    from supervisor.worker.run import Run
 
 SHORT_S = 10.0
 """For a branch that has never asked for a step, and sleeps or belongs to a library."""
@@ -36,51 +36,43 @@ LONG_S = 600.0
 _BACK_S: Final = (60.0, 3600.0)
 _MOST_HELD_S: Final = 60.0
 """For how long, in all, a run holds stored outcomes back."""
-_TURNS: Final = 4
-"""So many turns of the event loop pass between the end of a task and the return of three nested gathers."""
-_MOST_TURNS: Final = 1000
 _THREAD_S: Final = 0.25
 
 log = get_logger("worker")
 
 
-class Patience:
-    """Waits for the branches of one run."""
+class Alarm(NamedTuple):
+    """A timer of the application's code that the journal cannot take over. *at* is monotonic."""
 
-    def __init__(self, run: Run, tree: Tree) -> None:
-        self._run = run
-        self._tree = tree
-        self._since = time.monotonic()
+    at: float
+    handle: asyncio.TimerHandle
+    is_sleep: bool
+
+    def is_set(self, now: float) -> bool:
+        """Whether it is still to go off."""
+        return self.at > now and not self.handle.cancelled()
+
+
+class InferredRest(Rest):
+    """Waits for the branches of one run. *alarms* are all that they have set, now and later."""
+
+    def __init__(self, run: Run, tree: Tree, alarms: list[Alarm]) -> None:
+        super().__init__(run, tree)
+        self._all_alarms = alarms
         self._alarms: list[Alarm] | None = None
         self._rang = 0.0
-        self._warned = False
         self._held_at: float | None = None
         self._held_s = 0.0
 
     def moved(self) -> None:
         """The journal has moved: wait anew."""
-        self._since = time.monotonic()
+        super().moved()
         self._alarms = None
-
-    @property
-    def quiet_s(self) -> float:
-        """For how long the journal has not moved."""
-        return time.monotonic() - self._since
 
     @property
     def is_out(self) -> bool:
         """Whether the journal has not moved for long."""
         return self.quiet_s > SHORT_S
-
-    async def settle(self) -> None:
-        """Let the tasks do what they can do at once."""
-        tree, quiet = self._tree, 0
-        for _ in range(_MOST_TURNS):
-            moves = tree.moves
-            await asyncio.sleep(0)
-            quiet = quiet + 1 if tree.moves == moves else 0
-            if quiet >= (_TURNS if tree.others or tree.root.task else 1):
-                return
 
     async def thread_passed(self, call: Call) -> None:
         """Let the thread of *call* take its lock, or begin to wait for it, before another one does."""
@@ -96,6 +88,10 @@ class Patience:
             await asyncio.sleep(0.001)
             if branch.ended and (parent is None or parent.ended or BranchStates(self._tree).rests(parent)):
                 return
+
+    def awaits_thread(self, task: asyncio.Task[Any]) -> bool:
+        """Whether *task* waits for a thread of anyio."""
+        return awaits_thread(task.get_coro())
 
     def is_too_soon(self, call: Call) -> bool:
         """Whether the outcome of *call* has to take as long as it did in an earlier run.
@@ -123,7 +119,7 @@ class Patience:
             locks: Whether to wait long for a thread at a `threading.Lock`. Another job may hold that.
         """
         now = time.monotonic()
-        self._alarms = [one for one in (self._tree.alarms if self._alarms is None else self._alarms) if one.is_set(now)]
+        self._alarms = [one for one in (self._all_alarms if self._alarms is None else self._alarms) if one.is_set(now)]
         if any(sleeps if one.is_sleep else timers for one in self._alarms):
             self._rang = now
             return False
@@ -133,22 +129,11 @@ class Patience:
                 continue
             if now - since < min(SHORT_S, (self._run.deadline - since) / 2):
                 return False
-            self._warn(states, branch)
+            self._warn(states.where(branch))
             if now - since < LONG_S and (branch.durable or (branch.own and not states.sleeps(branch))):
                 return False
             branch.background = True
         return True
-
-    def _warn(self, states: BranchStates, branch: Branch) -> None:
-        if not self._warned:
-            self._warned = True
-            log.warning(
-                "job.branch_busy",
-                at=states.where(branch),
-                for_s=round(self.quiet_s),
-                reason="this branch is busy outside of a step, so its job cannot leave the worker or go on",
-                remedy="do long work in a step, sleep by job.sleep, and cancel a heartbeat before the job waits",
-            )
 
     @property
     def back_in_s(self) -> float:

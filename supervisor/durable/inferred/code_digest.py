@@ -19,7 +19,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from supervisor.durable.branches.tree import is_library
+from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.journal.origin import hash_of, text_of
 
 SKIPPING: Final = "+"

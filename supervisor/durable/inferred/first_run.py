@@ -37,8 +37,8 @@ class Early:
         self._open: Moment | None = None
         self._count = 0
 
-    def ends(self, branch: Branch) -> None:
-        """Note that *branch* ends now. Call it in the branch's task or thread."""
+    def ends(self, branch: Branch, callbacks: list[object]) -> None:
+        """Note that *branch* ends now, and which *callbacks* it has. Call it in the branch's task or thread."""
         if not self._has_room():
             return
         if branch.task is None:
@@ -46,7 +46,7 @@ class Early:
         else:
             moment = self._moment(turns=2)
         (moment.followers if branch.task in moment.woken else moment.ends).append(branch)
-        awaiting = (getattr(one, "__self__", None) for one in branch.callbacks)
+        awaiting = (getattr(one, "__self__", None) for one in callbacks)
         moment.woken.update(one for one in awaiting if isinstance(one, asyncio.Task))
 
     def fires(self, timer: Timer) -> None:

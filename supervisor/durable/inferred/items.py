@@ -20,7 +20,7 @@ from types import CodeType, FrameType
 from typing import Final
 from uuid import UUID
 
-from supervisor.durable.branches.tree import is_library
+from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.journal.origin import NO_DIGEST, digest_of
 
 _IDS: Final = (str, int, UUID, Enum)

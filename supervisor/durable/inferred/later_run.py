@@ -6,7 +6,7 @@ steps before it lets such a thing happen. A run without stored steps remembers i
 Always true: a handler without steps never gets a conductor. Its first run sends no statement for this, and a later run
 one at most.
 
-Elsewhere: where this is asked (watch.py, locks.py, time_limits.py, `Timer` in journal/call.py).
+Elsewhere: where this is asked (watch.py, locks.py, time_limits.py, timers.py).
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from supervisor.durable.host import Store, finish_on
 from supervisor.runtime.log import get_logger
-from supervisor.worker.step_store import Store, finish_on
 
 if TYPE_CHECKING:
-    from supervisor.durable.branches.tree import Tree
-    from supervisor.worker.run import Run
+    from supervisor.durable.host import Run
+    from supervisor.durable.inferred.tree import WatchedTree
 
 log = get_logger("worker")
 
@@ -28,7 +28,7 @@ log = get_logger("worker")
 class EarlierRuns:
     """The runs of a job before *run*. *resume* gives the tree its conductor."""
 
-    def __init__(self, run: Run, tree: Tree, store: Store, resume: Callable[[], object]) -> None:
+    def __init__(self, run: Run, tree: WatchedTree, store: Store, resume: Callable[[], object]) -> None:
         self._run = run
         self._tree = tree
         self._store = store

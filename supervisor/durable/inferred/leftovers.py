@@ -17,7 +17,8 @@ from itertools import pairwise
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from supervisor.durable.branches.tree import Branch, is_library
+from supervisor.durable.branches.tree import Branch
+from supervisor.durable.inferred.libraries import is_library
 
 _ASKS: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "wait_for", "wait_for_first", "gather"))
 _MOST_FUNCTIONS: Final = 200

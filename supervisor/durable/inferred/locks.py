@@ -16,76 +16,16 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import cache, wraps
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from supervisor.durable.branches.tree import Branch, is_library, lineages_of, outside_of_steps
-from supervisor.durable.journal.call import Hold
-
-if TYPE_CHECKING:
-    from supervisor.durable.journal.journal import Journal
+from supervisor.durable.inferred.holds import AtLock
+from supervisor.durable.inferred.libraries import is_library
+from supervisor.durable.inferred.tree import WatchedBranch, outside_of_steps
 
 _BETWEEN: Final = ("asyncio.locks", "contextlib")
-_LOOKS_AHEAD: Final = 500
-"""So many stored steps are read for the branches that may share a semaphore."""
-
-
-class AtLock(Hold):
-    """A branch that waits in front of *lock*."""
-
-    def __init__(self, branch: Branch, lock: object) -> None:
-        super().__init__(branch)
-        self.lock = lock
-
-
-class Queue:
-    """The branches of one run that wait in front of locks, in the order in which they came."""
-
-    def __init__(self) -> None:
-        self._calls: dict[AtLock, None] = {}
-        self._by_name: dict[str, AtLock] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self._calls)
-
-    def add(self, call: AtLock) -> None:
-        """Let the branch of *call* wait."""
-        self._calls[call] = None
-        self._by_name[call.branch.lineage.name] = call
-
-    def discard(self, call: AtLock) -> None:
-        """Forget *call*, if it is here."""
-        self._calls.pop(call, None)
-
-    def take_due(self, journal: Journal) -> AtLock | None:
-        """A branch that can pass without taking the place of one that passed before it in earlier runs."""
-        if journal.wanted is None:
-            return self.take_any(journal)
-        before: set[str] = set()
-        for _, entry in zip(range(_LOOKS_AHEAD), journal.to_come(), strict=False):
-            if (name := entry.origin.branch) not in before:
-                for call in self._above(name):
-                    if len(before) < max(1, getattr(call.lock, "_value", 1)):
-                        return self._take(call)
-                before.add(name)
-        return None
-
-    def take_any(self, journal: Journal) -> AtLock:
-        """The branch whose next stored step is the earliest, or else the one that came first."""
-        if journal.wanted is not None:
-            self._by_name = {call.branch.lineage.name: call for call in self._calls}  # some may have been exchanged
-        found = (call for entry in journal.to_come() for call in self._above(entry.origin.branch))
-        return self._take(next(found, None) or next(iter(self._calls)))
-
-    def _above(self, name: str) -> Iterator[AtLock]:
-        """The calls of the branch *name*, and of those that lead to it."""
-        return (call for one in lineages_of(name) if (call := self._by_name.get(one)) in self._calls)
-
-    def _take(self, call: AtLock) -> AtLock:
-        del self._calls[call]
-        return call
 
 
 @cache
@@ -125,7 +65,7 @@ def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
     return in_turn
 
 
-def _asking() -> Branch | None:
+def _asking() -> WatchedBranch | None:
     """The branch whose own code asks for a lock, if that may have to wait for other branches."""
     branch = outside_of_steps()
     if branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:

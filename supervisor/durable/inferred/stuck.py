@@ -22,9 +22,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from supervisor.durable.branches.tree import STRANGER, lineages_of
+from supervisor.durable.branches.replay import Replay
+from supervisor.durable.branches.tree import STRANGER
 from supervisor.durable.inferred.branch_states import BranchStates
-from supervisor.durable.journal.call import CANCELLED, Call, Unsure
+from supervisor.durable.inferred.busy_branches import InferredRest
+from supervisor.durable.inferred.holds import Queue
+from supervisor.durable.inferred.matching import InferredJournal
+from supervisor.durable.journal.call import Unsure
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -34,26 +38,29 @@ if TYPE_CHECKING:
 log = get_logger("worker")
 
 
-class Stuck:
+class Stuck(Replay):
     """Gets one run past the steps that it does not come to."""
 
-    def __init__(self, conductor: Conductor) -> None:
-        self._of = conductor
+    def __init__(self, conductor: Conductor, journal: InferredJournal, rest: InferredRest, at_locks: Queue) -> None:
+        super().__init__(conductor)
+        self._journal = journal
+        self._rest = rest
+        self._at_locks = at_locks
 
     async def act(self) -> bool:
         """Do the next thing for a run that has not caught up. False if its branches need more time."""
         of = self._of
-        pending, journal = of.pending, of.journal
-        if not of.patience.all_rest(sleeps=not of.closing, timers=bool(pending.dropped), locks=False):
+        pending, journal = of.pending, self._journal
+        if not self._rest.all_rest(sleeps=not of.closing, timers=bool(pending.dropped), locks=False):
             # A time limit that no earlier run has reached fires only if the handler seems to hang.
-            return of.patience.is_out and await of.order(await of.waits.over(timers_only=True))
-        if pending.at_locks:
-            return await of.hand(pending.at_locks.take_any(journal))
+            return self._rest.is_out and await of.order(await of.waits.over(timers_only=True))
+        if self._at_locks:
+            return await of.hand(self._at_locks.take_any(journal))
         if (wanted := journal.wanted) is not None and (call := journal.swapped(pending.loose, wanted)) is not None:
             return await of.hand(call)
         if self._match() or (wanted := journal.wanted) is None:
             return True
-        if STRANGER in wanted.origin.branch and not of.patience.is_out:
+        if STRANGER in wanted.origin.branch and not self._rest.is_out:
             return False  # such a branch is only known once it asks
         if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
             return True
@@ -63,17 +70,19 @@ class Stuck:
         states = BranchStates(of.tree)
         queued, holder = states.queued(wanted.origin.branch), states.leading_to(wanted.origin.branch)
         journal.out_of_turn = journal.out_of_turn or (holder is not None and states.at_plain_lock(holder))
-        if not queued and (acted := await self._explain(wanted)) is not None:
-            return acted
+        if not queued:
+            if (acted := await self._explain(wanted)) is not None:
+                return acted
+            self._skip(wanted)
         if (call := journal.next_due(any_=True)) is not None:
             return await of.hand(call)
         if journal.match_any(pending.loose):
             pending.sort_loose(journal)
             return True
-        return await of.onward.act()
+        return await of.progress.act()
 
     def _match(self) -> bool:
-        pending, journal = self._of.pending, self._of.journal
+        pending, journal = self._of.pending, self._journal
         matched = False
         while (wanted := journal.wanted) is not None and journal.match_loosely(pending.loose, wanted):
             matched = True
@@ -82,46 +91,15 @@ class Stuck:
                 break
         return matched
 
-    async def _end_branches(self, under: str) -> bool:
-        """Let branches end whose end has no place yet, or a later one: those *under* the branch of this name."""
-        of = self._of
-
-        def leads_there(call: Call) -> bool:
-            return not call.is_action and under in lineages_of(call.branch.lineage.name)
-
-        if chosen := list(filter(leads_there, of.pending.ended)):
-            of.pending.ended = [call for call in of.pending.ended if not leads_there(call)]
-            return await of.order(chosen)
-        call = next(filter(leads_there, of.journal.due_ends()), None)
-        return call is not None and await of.hand(call)
-
-    async def _explain(self, wanted: Entry) -> bool | None:
-        """Try what may lead the handler to *wanted*. None if the run may go on without it. Raises Unsure."""
-        of = self._of
-        pending = of.pending
-        if (failed := min(pending.tentative, key=lambda call: call.stored.seen or 0, default=None)) is not None:
-            pending.tentative.remove(failed)
-            failed.handled, failed.step = True, failed.stored._replace(again=None)
-            of.notes.add(failed)
-            return await of.hand(failed)
-        ended, pending.ended = pending.ended, []
-        if await of.order(ended):
-            return True
-        older = [*pending.ready, *of.running, *of.waits.paused]
-        if any(not call.waits and call.stored.place < wanted.step.place for call in older):
-            return await of.onward.act(new=False)
-        if wanted.step.seen == CANCELLED:
-            of.journal.pass_over()
-            return True
-        if not of.journal.skips:
-            of.journal.skips = True
-            instead = f", but to {pending.loose[0].name!r}" if pending.loose else ""
-            reason = f"an earlier run began it, and this run does not come to it{instead}"
-            if of.journal.must_repeat:
+    def _skip(self, wanted: Entry) -> None:
+        """Go on without *wanted*, if the handler may do so. Raises Unsure."""
+        if not self._journal.skips:
+            self._journal.skip()
+            reason = self._missed()
+            if self._journal.must_repeat:
                 raise Unsure(
                     wanted.step,
                     f"{reason}, although the code is the same. Whatever decides the handler's way has to come from a "
                     "step: the time, random values, and what it reads from outside",
                 )
             log.warning("step.skipped", step=wanted.step.name, reason=reason, did="goes on, as after a change of code")
-        return None

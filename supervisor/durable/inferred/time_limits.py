@@ -9,7 +9,7 @@ of the three, so they are wrapped: the first two when the first async handler wi
 first later run begins. `wait`, and `wait_for` before Python 3.12, need no care at their ends: they wait for tasks,
 whose ends have their turns.
 
-Elsewhere: the limit itself (`Timer` in journal/call.py); those that have time left (watch.py).
+Elsewhere: the limit itself (timers.py); those that have time left (watch.py).
 """
 
 from __future__ import annotations
@@ -22,31 +22,18 @@ from functools import cache, partial, wraps
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.durable.branches.tree import Branch, Tree, outside_of_steps
+from supervisor.durable.inferred.holds import AtLimit
+from supervisor.durable.inferred.timers import LoopTimer, NoTime
+from supervisor.durable.inferred.tree import WatchedTree, outside_of_steps
 from supervisor.durable.inferred.watch import by_application
-from supervisor.durable.journal.call import Hold, NoTime, Timer
 
 if TYPE_CHECKING:
-    from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.inferred.conductor import InferredConductor
 
 _SOON_S: Final = 1e-9
 
 
-class AtLimit(Hold):
-    """A branch that has come to the end of the block of *timer*. Without one, it only waits for the journal."""
-
-    def __init__(self, branch: Branch, timer: Timer | None = None) -> None:
-        super().__init__(branch)
-        self._timer = timer
-
-    @property
-    def is_late(self) -> bool:
-        """Whether the timer is about to fire. That cancels this call. Ask when the timer was looked up."""
-        step = None if self._timer is None else self._timer.step
-        return step is not None and step.state == "failed" and bool(step.seen) and step.again != "next"
-
-
-async def _of_later_run(tree: Tree) -> Conductor | None:
+async def _of_later_run(tree: WatchedTree) -> InferredConductor | None:
     """The conductor, if earlier runs may have stored something whose order still matters."""
     if tree.earlier is None:
         return None
@@ -60,17 +47,17 @@ async def _of_later_run(tree: Tree) -> Conductor | None:
 
 @cache
 def watch_passed_limits() -> None:
-    """Make a Timer of such a limit from now on."""
+    """Make a LoopTimer of such a limit from now on."""
     reschedule = asyncio.Timeout.reschedule
 
     @wraps(reschedule)
     def watched(limit: Any, when: float | None) -> None:
         reschedule(limit, when)
-        if when is None or type(limit._timeout_handler) is Timer:
+        if when is None or type(limit._timeout_handler) is LoopTimer:
             return
         if (branch := outside_of_steps()) is not None and by_application(branch):
             limit._timeout_handler.cancel()
-            timer = limit._timeout_handler = Timer(branch, 0.0, limit._on_timeout)
+            timer = limit._timeout_handler = LoopTimer(branch, 0.0, limit._on_timeout)
             timer.set(asyncio.get_running_loop().call_soon(timer.passed))
 
     asyncio.Timeout.reschedule = watched  # type: ignore[method-assign, assignment]
@@ -151,7 +138,7 @@ def watch_time_limits() -> None:
     @wraps(leave)
     async def in_turn(limit: Any, kind: Any, error: Any, trace: Any) -> None:
         timer = limit._timeout_handler
-        if type(timer) is Timer and error is None and not timer.delivered:
+        if type(timer) is LoopTimer and error is None and not timer.delivered:
             try:
                 await _until_decided(timer)
             except asyncio.CancelledError as cancelled:
@@ -162,7 +149,7 @@ def watch_time_limits() -> None:
     asyncio.Timeout.__aexit__ = in_turn  # type: ignore[method-assign, assignment]
 
 
-async def _until_decided(timer: Timer) -> None:
+async def _until_decided(timer: LoopTimer) -> None:
     if (conductor := await _of_later_run(timer.branch.tree)) is None:
         return
     call = AtLimit(timer.branch, timer)

@@ -1,7 +1,7 @@
 """Notices the tasks, threads and timers that a handler starts.
 
     the event loop's task factory              a task becomes a branch
-    the event loop's call_later or call_at     a time limit of asyncio becomes a Timer
+    the event loop's call_later or call_at     a time limit of asyncio becomes a LoopTimer
     ThreadPoolExecutor.submit, Thread.start    the work becomes a branch
 
 Python has no hooks for the last three, so these methods are wrapped, when the first handler with a `Job` runs.
@@ -21,13 +21,17 @@ import time
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
-from types import FrameType, MethodType, coroutine
+from types import FrameType, MethodType
 from typing import Any, Final, TypeVar
 
 from supervisor.adapters.operation import drive_async
-from supervisor.durable.branches.tree import Alarm, Branch, here, is_library, outside_of_steps, running
+from supervisor.durable.branches.tree import follow, here, running
 from supervisor.durable.inferred.branch_states import TIME_LIMITS
-from supervisor.durable.journal.call import BranchEnd, Call, Timer
+from supervisor.durable.inferred.busy_branches import Alarm
+from supervisor.durable.inferred.libraries import is_library
+from supervisor.durable.inferred.timers import LoopTimer
+from supervisor.durable.inferred.tree import WatchedBranch, outside_of_steps
+from supervisor.durable.journal.call import BranchEnd, Call
 from supervisor.durable.journal.origin import mark_of
 from supervisor.model.steps import Waiting, inside_step
 
@@ -54,7 +58,7 @@ def watch(loop: asyncio.AbstractEventLoop | None) -> None:
         setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
 
 
-def by_application(branch: Branch) -> bool:
+def by_application(branch: WatchedBranch) -> bool:
     """Whether the application's code has called the wrapper that calls this."""
     frame: FrameType | None = sys._getframe(2)
     while frame is not None and _is_between(str(frame.f_globals.get("__name__"))):
@@ -119,7 +123,7 @@ class _Tasks:
             return self._make(loop, coro, options)
         arguments = _arguments(coro)
         mark = mark_of(arguments) if _in_any_order() else ""
-        branch = parent.tree.spawn(parent, coro, arguments, own=by_application(parent), mark=mark)
+        branch = parent.tree.notice(parent, coro, arguments, own=by_application(parent), mark=mark)
         branch.coroutine = coro
         followed: Any = _as_branch(branch, coro)
         followed.__qualname__ = getattr(coro, "__qualname__", "branch")
@@ -136,7 +140,7 @@ class _Tasks:
         return task
 
     def _make(
-        self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: Branch | None = None
+        self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: WatchedBranch | None = None
     ) -> asyncio.Task[Any]:
         if self._before is None and branch is not None and branch.own:
             asked = branch.tree.unawaited.get(id(branch.coroutine))
@@ -163,7 +167,7 @@ def _arguments(coro: Any) -> list[object]:
     return [] if frame is None else list(frame.f_locals.values())
 
 
-async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
+async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
     key = here()
     running[key] = branch
     try:
@@ -180,7 +184,7 @@ async def _as_branch(branch: Branch, coro: Coroutine[Any, Any, T]) -> T:
         del running[key]
 
 
-async def _in_turn(branch: Branch) -> None:
+async def _in_turn(branch: WatchedBranch) -> None:
     """Let the task of *branch* end at the same point of the journal in each run."""
     tree = branch.tree
     if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
@@ -188,49 +192,17 @@ async def _in_turn(branch: Branch) -> None:
     if tree.earlier is not None and tree.earlier.unknown:
         await tree.earlier.look()
     if tree.conductor is None:
-        tree.so_far().ends(branch)
+        tree.so_far().ends(branch, branch.callbacks)
     elif tree.conductor.orders:
         await follow(branch, tree.conductor.in_turn(BranchEnd(branch)))
 
 
-def _task_ended(branch: Branch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
+def _task_ended(branch: WatchedBranch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
     tree = branch.tree
     tree.cancels += task.cancelled()
     tree.unawaited.pop(id(coro), None)
     coro.close()  # a task that is cancelled at once has not begun it
     tree.ended(branch)
-
-
-@coroutine
-def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
-    """Await *coro* for *branch*, and note each time that it goes on, and what it awaits then."""
-    tree = branch.tree
-    go_on: Callable[[Any], Any] = coro.send
-    sent: Any = None
-    while True:
-        tree.moves += 1
-        branch.awaits = None
-        try:
-            awaits = branch.awaits = go_on(sent)
-        except StopIteration as end:
-            value: T = end.value
-            return value
-        finally:
-            sent = None  # an error would refer to this frame
-        if not tree.strayed and branch.call is None and awaits is not None:
-            tree.strayed = not _are_tasks(awaits)
-        try:
-            go_on, sent = coro.send, (yield awaits)
-        except GeneratorExit:
-            coro.close()
-            raise
-        except BaseException as error:
-            go_on, sent = coro.throw, error
-
-
-def _are_tasks(future: Any) -> bool:
-    """Whether *future* is a task or gathers tasks. Their ends have a place in the journal themselves."""
-    return all(isinstance(one, asyncio.Task) for one in getattr(future, "_children", (future,)))
 
 
 # ---- timers
@@ -249,13 +221,13 @@ class _Timers:
             return self._before(when, callback, *args, context=context)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
         if getattr(callback, "__name__", "") in _LIMITS and callback.__module__.startswith("asyncio."):
-            timer = Timer(branch, seconds, partial(callback, *args))
+            timer = LoopTimer(branch, seconds, partial(callback, *args))
             timer.set(self._before(when, timer.passed, context=context))
             return timer
         handle = self._before(when, callback, *args, context=context)
         tree.alarms.append(Alarm(now + seconds, handle, getattr(callback, "__name__", "") == _WAKES))
         if len(tree.alarms) % _MOST_ALARMS == 0:
-            tree.alarms = [one for one in tree.alarms if one.is_set(now)]
+            tree.alarms[:] = [one for one in tree.alarms if one.is_set(now)]
         return handle
 
 
@@ -286,7 +258,7 @@ def _watch_threads() -> None:
         # A plain handler may have an event loop of its own, whose tasks are no branches.
         if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
-        branch = parent.tree.spawn(parent, function, args, own=by_application(parent))
+        branch = parent.tree.notice(parent, function, args, own=by_application(parent))
         branch.pool = pool
         work = branch.function = partial(function, *args, **options)
         try:
@@ -306,7 +278,7 @@ def _watch_threads() -> None:
         if parent is None or is_library(_starter(sys._getframe(1)).f_globals, parent.tree.package):
             return start(thread)
         target, args = getattr(thread, "_target", None), getattr(thread, "_args", ())
-        branch = parent.tree.spawn(parent, target, args, own=True)
+        branch = parent.tree.notice(parent, target, args, own=True)
         branch.function = thread.run if target is None else partial(target, *args)
         # It stays a bound method: other wrappers of `start`, such as Sentry's, call its `__func__` with the thread.
         thread.run = MethodType(partial(_thread_runs, branch, thread.run), thread)  # type: ignore[method-assign]
@@ -336,7 +308,7 @@ def _in_step(step: Call, work: Callable[[], T]) -> T:
         inside_step.reset(outer)
 
 
-def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
+def _in_thread(branch: WatchedBranch, work: Callable[[], T]) -> T:
     key = branch.thread = threading.get_ident()
     running[key] = branch
     try:
@@ -351,7 +323,7 @@ def _in_thread(branch: Branch, work: Callable[[], T]) -> T:
             del running[key]
 
 
-def _thread_in_turn(branch: Branch) -> None:
+def _thread_in_turn(branch: WatchedBranch) -> None:
     """Do what `_in_turn` does, in a thread. A task that awaits a thread without steps has a place itself."""
     tree = branch.tree
     if not branch.has_ordered_end or not (branch.durable or (branch.parent and branch.parent.task is None)):
@@ -359,16 +331,16 @@ def _thread_in_turn(branch: Branch) -> None:
     if tree.earlier is not None and tree.earlier.unknown:
         tree.earlier.look_in_thread()
     if tree.conductor is None:
-        tree.so_far().ends(branch)
+        tree.so_far().ends(branch, branch.callbacks)
     elif tree.conductor.orders:
         tree.conductor.finish(tree.conductor.in_turn(BranchEnd(branch)))
 
 
-def _work_ended(branch: Branch, future: Future[Any]) -> None:
+def _work_ended(branch: WatchedBranch, future: Future[Any]) -> None:
     branch.tree.ended(branch)
 
 
-def _thread_runs(branch: Branch, run: Callable[[], None], thread: threading.Thread) -> None:
+def _thread_runs(branch: WatchedBranch, run: Callable[[], None], thread: threading.Thread) -> None:
     try:
         _in_thread(branch, run)
     except (Waiting, asyncio.CancelledError):

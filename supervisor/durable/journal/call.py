@@ -8,8 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Generator, Sequence
-from contextvars import copy_context
+from collections.abc import Generator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 TIMER: Final = TIMER_STEP
-"""The name under which the time limits of asyncio are stored."""
+"""The name under which time limits are stored."""
 BRANCH_END: Final = "end of a branch"
 CANCELLED: Final = 0
 """The `seen` of a step that the handler has cancelled."""
@@ -61,7 +60,7 @@ class Call:
     """For how long earlier runs had to wait for its outcome."""
     coroutine_id = 0
     in_series = False
-    """Whether a library has made it for `branch` (calls/series.py)."""
+    """Whether a library has made it for `branch` (inferred/series.py)."""
 
     # For the next note about it:
     ran_s: float | None = None
@@ -161,29 +160,22 @@ class Call:
         return InvalidStep(job.kind, self.label, f"{reason}. To give the value: {command}")
 
 
-class Timer(Call):
-    """The time limit of `asyncio.timeout`, `wait_for`, `wait` or `as_completed`. For asyncio it is the timer's handle.
+class Event(Call):
+    """What happens to a branch that does not wait for it. It has a place in the order of outcomes."""
 
-    In a durable run it is a wait like any other. It is stored only if it fires, or if the job leaves its worker.
-    """
+    def fire(self) -> None:
+        """Let it happen: it is its turn."""
+        raise NotImplementedError
 
-    handle: asyncio.Handle
-    _source_traceback = None  # asyncio's call_later reads it
 
-    def __init__(self, branch: Branch, for_s: float, fire: Callable[[], Any]) -> None:
+class Timer(Event):
+    """A time limit. It is a wait that is stored only if it fires, or if the job leaves its worker."""
+
+    def __init__(self, branch: Branch, for_s: float) -> None:
         super().__init__(branch, TIMER, "sleep", f"{NO_DIGEST}{for_s:.2g}")
         self.due = self.asked_at + for_s
         self.for_s = for_s
         self.receiver = branch
-        self._fire = fire
-        self._context = copy_context()
-
-    def set(self, handle: asyncio.Handle) -> None:
-        """Let it run. *handle* is the loop's promise to call `passed`."""
-        self.handle, tree = handle, self.branch.tree
-        tree.timers[self] = None
-        if tree.conductor is not None:
-            tree.conductor.poke()
 
     def count(self) -> None:
         """Take a turn after the branch's latest call. Code between the steps may set more limits in another run."""
@@ -194,45 +186,6 @@ class Timer(Call):
     def uncount(self) -> None:
         """Undo `count`."""
         self.lineage.uses[TIMER] -= 1
-
-    def passed(self) -> None:
-        """The time has passed. In a durable run, the conductor fires it when it is its turn."""
-        tree = self.branch.tree
-        if tree.earlier is not None and tree.earlier.unknown:
-            tree.earlier.begin_to_look().add_done_callback(self._looked, context=self._context)
-        elif tree.conductor is None or tree.over or tree.conductor.run.finished:
-            tree.timers.pop(self, None)
-            tree.so_far().fires(self)
-            self.delivered = True
-            self._fire()
-        else:
-            tree.conductor.poke()
-
-    def _looked(self, _: object) -> None:
-        if self in self.branch.tree.timers:
-            self.passed()
-
-    def fire(self) -> None:
-        """Do what asyncio wants done when the time has passed."""
-        self.handle.cancel()
-        self._context.run(self._fire)
-
-    def cancel(self) -> None:
-        """The limit no longer applies."""
-        self.handle.cancel()
-        tree, conductor = self.branch.tree, self.branch.tree.conductor
-        if not self.delivered and (conductor is None or (conductor.loaded and conductor.journal.wanted is None)):
-            self.branch.in_time_at = self.branch.lineage.calls
-        if tree.timers.pop(self, self) is self and conductor is not None:
-            conductor.cancel(self)
-
-
-class NoTime(Timer):
-    """The limit of a `wait_for` that had no time left. Its coroutine has not begun, so later runs have to know it."""
-
-    def __init__(self, branch: Branch, fire: Callable[[], Any]) -> None:
-        super().__init__(branch, 0.0, fire)
-        self.digest = f"{NO_DIGEST}none"
 
 
 class BranchEnd(Call):

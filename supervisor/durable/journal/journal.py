@@ -4,12 +4,11 @@ One count orders all that has happened in a job: `place` says when a step was as
 outcome. A later run gets an outcome only when it has asked for all steps that were asked for before. So it passes
 through the same states.
 
-A call takes the stored step with its branch, name, turn and digest at once. Any other match is made only when the run
-is stuck (`match_loosely`), because until then the step's own call may still come.
+A call takes the stored step with its branch, name and turn.
 
 Always true: each stored step is given to one call at most. This module sends no statement, and waits for nothing.
 
-Elsewhere: origins (origin.py); steps that release 0.2.0 has stored (inferred/numbered.py); acting on all this
+Elsewhere: origins (origin.py); steps that release 0.2.0 has stored (numbered.py); acting on all this
 (branches/conductor.py).
 """
 
@@ -17,26 +16,17 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from itertools import pairwise
 
 from supervisor.db.queries.steps import StoredStep, step_of
-from supervisor.durable.branches.tree import Tree, lineages_of, upwards
-from supervisor.durable.inferred.branch_states import BranchStates
-from supervisor.durable.inferred.code_digest import SKIPPING, is_same_code
-from supervisor.durable.inferred.numbered import NumberedSteps
+from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
+from supervisor.durable.journal.numbered import NumberedSteps
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     Origin,
-    are_other_places,
-    is_blank,
-    is_partial,
     item_of,
-    likeness,
-    tell_apart,
 )
 
 
@@ -67,14 +57,12 @@ class Journal:
 
     Args:
         steps: In the order of their places.
-        code: The digest of the handler's code.
+        code: Names the handler's code in the steps that this run adds.
     """
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
         self._tree = tree
         self._code = code
-        self.skips = False
-        """Whether this run goes on without a stored step."""
         self.read_at = time.monotonic()
         self.size = len(steps)
         self.count = max((max(step.place, step.seen or 0) for step in steps), default=0)
@@ -94,11 +82,7 @@ class Journal:
         self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # no entry before this one is waited for
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
-        self.out_of_turn = False
-        """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
         self._due: list[tuple[float, int, int, Call]] = []
-        self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
-        self._displacing: set[tuple[str, str]] = set()
 
     # ---- which step belongs to which call
 
@@ -110,8 +94,23 @@ class Journal:
         if self._numbered is not None and self._numbered.count(call) and entry is None:
             numbered = self._numbered.claim(call)
             return numbered is not None and self._give(call, numbered)
-        fits = entry is not None and entry.open and (entry.origin.digest == call.digest or call.name == TIMER)
-        return entry is not None and fits and self._take(call, entry)
+        return entry is not None and entry.open and self._fits(call, entry) and self._take(call, entry)
+
+    def _fits(self, call: Call, entry: Entry) -> bool:
+        """Whether *call* is that of *entry*, whose branch, name and turn it has. Raises Unsure."""
+        step, origin = entry.step, entry.origin
+        is_retried = step.state == "failed" and step.again == "next"
+        if origin.digest != call.digest and call.is_action and origin.code == self._code and not is_retried:
+            raise Unsure(
+                step,
+                "it now gets other arguments than in an earlier run. In a loop, give it `item=`. Take the time and "
+                "random values from `job`. If the code was changed, raise the handler's `version`",
+            )
+        return True
+
+    def match_any(self, loose: list[Call]) -> bool:
+        """Give one of the *loose* calls the stored step of another branch or turn. A strict run never does."""
+        return False
 
     def _rename(self, renames: dict[str, str]) -> None:
         """Let the stored steps answer to the calls of their families. Their rows keep their names."""
@@ -127,128 +126,14 @@ class Journal:
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
-        for cached in ("_by_arguments", "_first_places", "_users"):
-            vars(self).pop(cached, None)
+        vars(self).pop("_first_places", None)
         if self._numbered is not None:
             self._numbered.rename(renames)
-
-    def check_timer(self, timer: Call, dropped: list[Call]) -> None:
-        """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
-
-        Args:
-            dropped: The calls that the handler has cancelled in earlier runs, and waits for now.
-        """
-        origin = Origin.read(timer.stored.origin or FORGOTTEN)
-        if is_same_code(origin.code, self._code) or any(timer.branch in upwards(call.receiver) for call in dropped):
-            return
-        if origin.digest != timer.digest or timer.branch.call is not None:
-            raise Unsure(
-                timer.stored, "a time limit has fired before the code was changed, and it is unknown which one"
-            )
-
-    def may_have_had_time(self, timer: Call) -> bool:
-        """Whether an earlier run may have come to *timer*, which has no time left, before its time was up."""
-        name = timer.lineage.name
-        if (entry := self._by_origin.get((name, TIMER, timer.turn))) is not None:
-            return entry.origin.digest != timer.digest
-        return self.has_numbered_left or any(name in lineages_of(one.origin.branch) for one in self.to_come())
 
     @property
     def has_numbered_left(self) -> bool:
         """Whether release 0.2.0 has stored steps that this run has not come to."""
         return self._numbered is not None and self._numbered.has_left
-
-    def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
-        """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""
-        origin, (named, own) = entry.origin, _named(loose, entry)
-        if own is not None and self._has_name_alone(own, named):
-            return self._displace(own, entry)
-        fitting = [one for one in named if one is own or self._may_have(one, entry)]
-        best = max(
-            fitting,
-            key=lambda one: (likeness(one.digest, origin.digest), one is own, _kinship(one, origin)),
-            default=None,
-        )
-        if best is None:
-            return False
-        if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
-            raise Unsure(
-                entry.step,
-                "several branches use this name, and one of them now passes other arguments than before, so it is "
-                "unknown which stored step is whose. Make what changes, such as a time or a random value, inside of a "
-                "step; or give each branch a name of its own",
-            )
-        if best is not own:
-            self._exchange(best, origin, loose)
-        return self._take(best, entry)
-
-    def swapped(self, loose: list[Call], entry: Entry) -> Call | None:
-        """A call whose turn has not come, and whose branch may have the item of *entry*.
-
-        If the items of a pool begin with a call that does not show them, their workers take each other's stored steps.
-        """
-        origin, holder = entry.origin, BranchStates(self._tree).leading_to(entry.origin.branch)
-        if holder is None or holder is self._tree.root:
-            return None
-        if _tells(origin.digest) and any(one.family == entry.name and one.digest == origin.digest for one in loose):
-            return None
-        above = [branch for branch in upwards(holder) if branch.parent is not None]
-        used = {name for branch in above for name in branch.lineage.uses}
-        alike = [one for one in self._in_line() if one.is_action and one.family in used and not _tells(one.digest)]
-        alike = [one for one in alike if one.branch not in upwards(holder)]
-        named, own = _named(loose, entry)
-        if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
-            functions = {branch.function_names for branch in above}
-            alike = [one for one in alike if one.branch.function_names in functions]
-        return max(alike, key=lambda one: _kinship(one, origin), default=None)
-
-    def _may_have(self, call: Call, entry: Entry) -> bool:
-        """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
-        if not tell_apart(call.digest, entry.origin.digest):
-            return False
-        states, blank = BranchStates(self._tree), is_blank(call.digest)
-        siblings = call.lineage.name.rpartition("/")[0] == entry.origin.branch.rpartition("/")[0]
-        if blank and not siblings and call.digest != entry.origin.digest:
-            return False
-        if not (blank or is_partial(call.digest)) or not states.queued(entry.origin.branch, for_items=False):
-            return True
-        # The branch that has stored the step is still to come, and the arguments may not say that this is its item.
-        if blank and states.has_literal(call.branch, call.name):
-            return False
-        raise Unsure(
-            entry.step,
-            "another branch now asks for it, while the one that began it waits for its turn at a lock or a pool. Its "
-            "arguments do not show whether both mean the same. Give each item a name of its own, and begin each item "
-            "with a `job.step` whose arguments are plain values",
-        )
-
-    def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
-        """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""
-        if not call.in_series or call.digest == entry.origin.digest:
-            return False
-        arguments = _arguments(call.family, call.digest)
-        alike = [one for one in named if _arguments(one.family, one.digest) == arguments]
-        return len(alike) > 1 or len(self._by_arguments[arguments]) > 1
-
-    def match_any(self, loose: list[Call]) -> bool:
-        """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
-        for call in loose:
-            own = self._by_origin.get((call.lineage.name, call.family, call.turn))
-            for entry in (
-                [own]
-                if own is not None and own.open
-                else self._by_arguments.get(_arguments(call.family, call.digest), ())
-            ):
-                if entry.open and self.match_loosely(loose, entry):
-                    return True
-        return False
-
-    @cached_property
-    def _by_arguments(self) -> dict[tuple[str, str], list[Entry]]:
-        found: dict[tuple[str, str], list[Entry]] = {}
-        for one in self._entries:
-            found.setdefault(_arguments(one.name, one.origin.digest), []).append(one)
-        return found
 
     def is_first_for_item(self, call: Call, item: str) -> bool:
         """Whether no other step of the family of *call* was for *item* before it."""
@@ -257,53 +142,6 @@ class Journal:
     @cached_property
     def _first_places(self) -> dict[tuple[str, str], int]:
         return {(one.name, item_of(one.origin.digest)): one.step.place for one in reversed(self._entries)}
-
-    @cached_property
-    def _users(self) -> Counter[str]:
-        """How many branches have used each name."""
-        return Counter(name for name, _ in {(one.name, one.origin.branch) for one in self._entries})
-
-    def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
-        """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
-        if self._users[call.family] > 1 or any(one.lineage is not call.lineage for one in named):
-            return False
-        if self._tree.alone:
-            return True
-        states = BranchStates(self._tree)
-        return not any(states.others_have_literal(call.branch, name) for name in {call.name, call.family})
-
-    def _displace(self, call: Call, entry: Entry) -> bool:
-        if call.waits and is_blank(call.digest):  # in any order, they have no effect
-            return self._take(call, entry)
-        if call.kind == entry.step.kind == "jobs" and are_other_places(call.digest, entry.origin.digest):
-            raise Unsure(
-                entry.step,
-                "it now has its jobs in another order, or another number of them, so their results would go to the "
-                "wrong places. Sort a set, and read a list that may change inside of a step",
-            )
-        if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
-            raise Unsure(
-                entry.step,
-                "its arguments have changed, after branches have passed a lock in another order than before. Use a "
-                "`threading.Semaphore` or a lock of asyncio, whose order later runs keep",
-            )
-        self._displaced.add((call.family, entry.origin.digest))
-        self._displacing.add((call.family, call.digest))
-        if (call.family, entry.origin.digest) in self._displacing or (call.family, call.digest) in self._displaced:
-            raise _reordered(entry.step)
-        return self._take(call, entry)
-
-    def _exchange(self, call: Call, origin: Origin, loose: list[Call]) -> None:
-        """The branch of *call* has the item that another one had before: let it go on as that one."""
-        if not origin.branch or call.lineage.name in ("", origin.branch):
-            return
-        both = (call.branch, self._tree.holder(origin.branch))
-        moved = [one for one in loose if one.step is None and one.branch in both and one.lineage is one.branch.lineage]
-        for one in moved:
-            one.uncount()
-        self._tree.exchange(call.branch, origin.branch)
-        for one in moved:
-            one.count()
 
     def _take(self, call: Call, entry: Entry) -> bool:
         entry.open = False
@@ -326,8 +164,6 @@ class Journal:
     def begin(self, call: Call) -> None:
         """Make *call* a new step. Raises Unsure."""
         name, lineage = call.name, call.lineage
-        if (call.family, call.digest) in self._displaced:
-            raise _reordered(StoredStep(name, 1, 0, call.kind, "begun", None, 0))
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
         number = None if self._numbered is None else self._numbered.free_number(call)
@@ -337,7 +173,7 @@ class Journal:
         self.next_count()
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
-        origin = f"{call.turn} {call.digest} {self._code}{SKIPPING if self.skips else ''} {lineage.name}"
+        origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin)
 
     # ---- whose turn it is
@@ -378,27 +214,11 @@ class Journal:
             step = step._replace(place=self.next_count())
         call.step = step_of(*step[:8], self.next_count(), again)
 
-    def see_at_once(self, calls: Sequence[Call], followers: Sequence[Call]) -> None:
-        """Give new events one place in that order. A later run waits for all *calls*, and not for *followers*."""
-        for call in calls:
-            self._happened(call)
-        seen = self.next_count()
-        for call in followers:
-            self._happened(call)
-        for call in (*calls, *followers):
-            call.step = call.stored._replace(seen=seen)
-
     def _happened(self, call: Call) -> StoredStep:
         """Make a new step of the end of a branch, or of a time limit that has fired."""
         self.begin(call)
         call.ends("failed" if call.name == TIMER else "done", None, 0.0)
         return call.stored
-
-    def take_follower(self, call: Call, seen: int) -> bool:
-        """Give *call* its stored step if it is a follower of the events with this *seen*."""
-        entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
-        follows = entry is not None and entry.open and 0 < seen == entry.step.seen and entry.step.place > seen
-        return entry is not None and follows and self._take(call, entry)
 
     def line_up(self, call: Call) -> None:
         """Let *call*, which has its outcome, wait for its turn."""
@@ -432,45 +252,5 @@ class Journal:
 
     @property
     def must_repeat(self) -> bool:
-        """Whether this run has to come to each stored step.
-
-        It need not if the code has changed. Nor if all steps came one after the other and returned values: then the
-        journal has given the handler just what it had before, and only its own code can have chosen another way. Nor
-        if an earlier run has gone on without a step, whatever has come of that since.
-        """
-        codes = {one.origin.code for one in self._entries}
-        if any(code.endswith(SKIPPING) or not is_same_code(code, self._code) for code in codes):
-            return False
-        steps = [one.step for one in self._entries]
-        if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):
-            return True
-        return any(one.seen is None or one.seen > after.place for one, after in pairwise(steps))
-
-
-def _named(loose: list[Call], entry: Entry) -> tuple[list[Call], Call | None]:
-    """The *loose* calls with the name of *entry*, and the one of them that has its branch and turn too."""
-    named = [call for call in loose if call.family == entry.name and call.step is None]
-    place = entry.origin.branch, entry.origin.turn
-    return named, next((one for one in named if (one.lineage.name, one.turn) == place), None)
-
-
-def _arguments(name: str, digest: str) -> tuple[str, str]:
-    return name, digest.partition(".")[0]
-
-
-def _tells(digest: str) -> bool:
-    """Whether calls for different items would have different digests."""
-    return not (is_blank(digest) or is_partial(digest))
-
-
-def _kinship(call: Call, origin: Origin) -> int:
-    """How many ancestors the branch of *call* shares with that of *origin*."""
-    return len(set(lineages_of(call.lineage.name)).intersection(lineages_of(origin.branch)))
-
-
-def _reordered(step: StoredStep) -> Unsure:
-    return Unsure(
-        step,
-        f"the uses of {label_of(step._replace(number=1))!r} come with their arguments in another order than before. "
-        "Loop over something with a fixed order: sort a set, and read a list that may change inside of a step",
-    )
+        """Whether this run has to come to each stored step."""
+        return True

@@ -13,9 +13,8 @@ from supervisor.db.queries.steps import StepNote
 from supervisor.durable.calls.stream import Streams
 
 if TYPE_CHECKING:
+    from supervisor.durable.host import Run, Store
     from supervisor.durable.journal.call import Call
-    from supervisor.worker.run import Run
-    from supervisor.worker.step_store import Store
 
 _OPENING: Final = threading.Lock()
 

@@ -1,0 +1,90 @@
+"""A run whose branches all rest, although none has asked for the step that came next in an earlier run.
+
+    a branch that is about to end may lead there                     it ends
+    the step only ordered events, or was cancelled                   it is passed over
+    the handler had acted on an error that is about to be retried    it gets the error again
+    an older step has to run first                                   that one runs
+    anything else: the run has left the stored way                   the job stops
+
+Always true: no new step begins here.
+
+Elsewhere: a run that has caught up (progress.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from supervisor.durable.branches.tree import lineages_of
+from supervisor.durable.journal.call import CANCELLED, Call, Unsure
+
+if TYPE_CHECKING:
+    from supervisor.durable.branches.conductor import Conductor
+    from supervisor.durable.journal.journal import Entry
+
+BUSY_S = 600.0
+"""For so long a run waits for a branch that is busy. It may wait at a lock for another one, whose turn is later."""
+
+
+class Replay:
+    """Gets one run to the stored steps that it does not come to by itself."""
+
+    def __init__(self, conductor: Conductor) -> None:
+        self._of = conductor
+
+    async def act(self) -> bool:
+        """Do the next thing. False if the branches need more time. Raises Unsure."""
+        of, wanted = self._of, self._of.journal.wanted
+        assert wanted is not None
+        if not of.rest.all_rest() and of.rest.quiet_s < BUSY_S:
+            return False
+        if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
+            return True
+        if not wanted.had_effect:
+            of.journal.pass_over()
+            return True
+        if (acted := await self._explain(wanted)) is not None:
+            return acted
+        raise Unsure(
+            wanted.step,
+            f"{self._missed()}. Whatever decides the handler's way has to come from `job`. After a change of code, "
+            "give a renamed step `formerly=`, and keep the old way for old jobs: `if job.version >= 2:`",
+        )
+
+    def _missed(self) -> str:
+        loose = self._of.pending.loose
+        instead = f", but to {loose[0].name!r}" if loose else ""
+        return f"an earlier run began it, and this run does not come to it{instead}"
+
+    async def _end_branches(self, under: str) -> bool:
+        """Let branches end whose end has no place yet, or a later one: those *under* the branch of this name."""
+        of = self._of
+
+        def leads_there(call: Call) -> bool:
+            return not call.is_action and under in lineages_of(call.branch.lineage.name)
+
+        if chosen := list(filter(leads_there, of.pending.ended)):
+            of.pending.ended = [call for call in of.pending.ended if not leads_there(call)]
+            return await of.order(chosen)
+        call = next(filter(leads_there, of.journal.due_ends()), None)
+        return call is not None and await of.hand(call)
+
+    async def _explain(self, wanted: Entry) -> bool | None:
+        """Try what may lead the handler to *wanted*. None if nothing is left to try."""
+        of = self._of
+        pending = of.pending
+        if (failed := min(pending.tentative, key=lambda call: call.stored.seen or 0, default=None)) is not None:
+            pending.tentative.remove(failed)
+            failed.handled, failed.step = True, failed.stored._replace(again=None)
+            of.notes.add(failed)
+            return await of.hand(failed)
+        ended, pending.ended = pending.ended, []
+        if await of.order(ended):
+            return True
+        older = [*pending.ready, *of.running, *of.waits.paused]
+        if any(not call.waits and call.stored.place < wanted.step.place for call in older):
+            return await of.progress.act(new=False)
+        if wanted.step.seen == CANCELLED:
+            of.journal.pass_over()
+            return True
+        return None

@@ -1,0 +1,88 @@
+"""Whether the branches of a run rest. A branch rests while it is in a call of `job`, and is busy otherwise.
+
+A busy branch keeps its job in the worker: it may come to a step at any moment.
+
+Elsewhere: what follows when all rest (progress.py, replay.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Any, Final
+
+from supervisor.durable.branches.tree import Tree
+from supervisor.durable.host import Run
+from supervisor.durable.journal.call import Call
+from supervisor.runtime.log import get_logger
+
+_WARN_S: Final = 10.0
+_TURNS: Final = 4
+"""So many turns of the event loop pass between the end of a task and the return of three nested gathers."""
+_MOST_TURNS: Final = 1000
+
+log = get_logger("worker")
+
+
+class Rest:
+    """Waits for the branches of one run."""
+
+    def __init__(self, run: Run, tree: Tree) -> None:
+        self._run = run
+        self._tree = tree
+        self._since = time.monotonic()
+        self._warned = False
+
+    def moved(self) -> None:
+        """The journal has moved: wait anew."""
+        self._since = time.monotonic()
+
+    @property
+    def quiet_s(self) -> float:
+        """For how long the journal has not moved."""
+        return time.monotonic() - self._since
+
+    async def settle(self) -> None:
+        """Let the tasks do what they can do at once."""
+        tree, quiet = self._tree, 0
+        for _ in range(_MOST_TURNS):
+            moves = tree.moves
+            await asyncio.sleep(0)
+            quiet = quiet + 1 if tree.moves == moves else 0
+            if quiet >= (_TURNS if tree.others or tree.root.task else 1):
+                return
+
+    def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
+        """Whether all branches rest. The arguments are for a run that knows the *sleeps* and *timers* of asyncio."""
+        for branch in (self._tree.root, *list(self._tree.others)):
+            future = None if branch.call is None else branch.call.future
+            if not branch.ended and (branch.call is None or (future is not None and future.cancelled())):
+                if self.quiet_s > _WARN_S:
+                    self._warn(branch.lineage.name or "the handler")
+                return False
+        return True
+
+    def awaits_thread(self, task: asyncio.Task[Any]) -> bool:
+        """Whether *task* is known to wait for a thread, which a cancellation would not stop."""
+        return False
+
+    def is_too_soon(self, call: Call) -> bool:
+        """Whether the outcome of *call* is held back, although it is its turn."""
+        return False
+
+    @property
+    def back_in_s(self) -> float:
+        """When a job that leaves its worker now has to come back at the latest."""
+        return math.inf
+
+    def _warn(self, where: str) -> None:
+        if not self._warned:
+            self._warned = True
+            log.warning(
+                "job.branch_busy",
+                at=where,
+                for_s=round(self.quiet_s),
+                reason="this branch is busy outside of a step, so its job cannot leave the worker or go on",
+                remedy="do long work in a step, sleep by job.sleep, and cancel a heartbeat before the job waits",
+            )

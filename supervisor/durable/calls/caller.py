@@ -1,0 +1,314 @@
+"""What all calls of a run share: their names and keys, their branches, and how they are carried out.
+
+Each call is written once, as a generator (`Procedure`). It yields what has to be awaited or called: `on_loop` does that
+for code on the event loop, `in_thread` for code in a thread.
+
+Elsewhere: the calls (steps.py); when one may go on (branches/conductor.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Coroutine, Sequence
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
+from uuid import UUID, uuid5
+
+from supervisor.adapters.operation import drive, drive_async
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.tree import Branch, here, running
+from supervisor.durable.calls.missing_await import Unawaited
+from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
+from supervisor.durable.journal.origin import Origin, digest_of, item_of
+from supervisor.durable.values import stored_errors
+from supervisor.errors import InvalidJob, InvalidStep
+from supervisor.model.payload import check_key
+from supervisor.model.steps import (
+    MAX_STEP_NAME_BYTES,
+    Waiting,
+    forgotten_uses,
+    inside_step,
+    round_of,
+    undone_by,
+    undone_steps,
+)
+from supervisor.runtime.log import get_logger
+
+if TYPE_CHECKING:
+    from supervisor.durable.host import Host
+
+_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
+_BREATH: Final = 200
+"""A run that only reads its steps lets other jobs use the event loop after so many."""
+
+
+log = get_logger("worker")
+
+
+class UserCall:
+    """What a procedure yields to have a function of the user called, in the task or the thread of its branch."""
+
+    __slots__ = ()
+
+    def in_thread(self) -> Any:
+        """Call it in a thread."""
+        raise NotImplementedError
+
+    async def on_loop(self) -> Any:
+        """Call it in a task."""
+        raise NotImplementedError
+
+
+class Caller:
+    """Makes the calls of one run."""
+
+    def __init__(self, conductor: Conductor, host: Host) -> None:
+        self.conductor = conductor
+        self.host = host
+        self.run = conductor.run
+        self.calls = conductor.calls
+        self._tree = conductor.tree
+        self.unawaited = Unawaited(self.conductor)
+        self.restarts_with: str | None = None
+        """The payload with which the job is to start afresh."""
+        self.skipped_block: str | None = None
+        """The latest transaction whose block did not run, because an earlier run had committed it."""
+        self.incurable: list[tuple[BaseException, str]] = []
+        """Errors that each retry would raise again, and what a person can do about them."""
+        self._names: set[str] = set()  # those that are checked
+        self._formers: dict[str, list[str]] = {}
+        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that has given it
+
+    # ---- names and keys
+
+    def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
+        """Let the steps *name* get what is stored under the names *formerly*."""
+        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+        formers = self._formers.setdefault(name, [])
+        for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
+            self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
+            if former in (name, TIMER, BRANCH_END):
+                self.refuse(name, f"{former!r} cannot be its former name: the step or the journal uses it")
+            if former not in formers:
+                formers.append(former)
+        self._join_family(name)
+
+    def _names_of(self, name: str) -> list[str]:
+        """All names that the step *name* has had, the oldest first."""
+        return [*self._formers.get(name, ()), name]
+
+    def _join_family(self, name: str) -> None:
+        """Let steps that once had one name take their turns together, as they did then."""
+        names, renames = self._names_of(name), self._tree.renames or {}
+        users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
+        family = users[0]
+        counted_apart = name in self._names and renames.get(name, name) != family
+        for one, user in zip(names, users, strict=True):
+            if user != name and (counted_apart or self._names_of(user)[0] != names[0]):
+                self.refuse(
+                    name,
+                    f"{one!r} is a name or a former name of step {user!r} too, so it is unknown whose stored step is "
+                    "whose. Steps that share a name need the same oldest name, at each use: choose another name",
+                )
+        renames.update({one: family for one in names if one != family})
+        self._tree.renames = renames
+
+    def key(self, name: str | None) -> str:
+        """A key that names a step of this job for ever: the one that runs, or the next one of this name."""
+        inside = inside_step.get()
+        if isinstance(inside, Call) and name in (None, inside.name):
+            return self.key_of(inside)
+        if name is None:
+            self.refuse("step_key", "outside of a step, give the name of the step that comes next")
+        branch = inside.branch if isinstance(inside, Call) else self._branch(name)
+        turn = branch.lineage.uses.get(self._tree.family_of(name), 0) + 1
+        key = self._key(name, branch.lineage.name, turn)
+        branch.keys = {**(branch.keys or {}), name: key}
+        return key
+
+    def key_of(self, call: Call) -> str:
+        """The key of *call*, which has its stored step."""
+        step = call.stored
+        if step.origin is None:
+            return self._key(call.name, "", step.number)
+        origin = Origin.read(step.origin)
+        for name in self._names_of(call.name) if self._undone else ():
+            # A pool may hand out its items anew. A forgotten one takes its key along, and no other one gets that key.
+            uses, item = forgotten_uses(self._undone, name), item_of(origin.digest)
+            if item in uses and self.conductor.journal.is_first_for_item(call, item):
+                turn, _, branch = uses[item].partition(" ")
+                return self._key(call.name, branch, int(turn))
+            if f"{origin.turn} {origin.branch}" in uses.values():
+                return self._key(call.name, origin.branch, origin.turn, f"for {item} ")
+        return self._key(call.name, origin.branch, origin.turn)
+
+    def _key(self, name: str, branch: str, turn: int, apart: str = "") -> str:
+        job = self.run.job
+        round_ = round_of(job.headers)
+        where = f"round {round_}{branch} " if round_ or branch else ""
+        names = self._names_of(name)  # a call that was lost may have used the key of the oldest one
+        undone = [undone_by(self._undone, one, branch, turn) for one in names]
+        if follow_ups := [str(one) for one in undone if one is not None]:
+            where += f"undone by {' '.join(follow_ups)} "
+        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+
+    @cached_property
+    def _undone(self) -> dict[str, Any]:
+        return undone_steps(self.run.job.headers)
+
+    # ---- outcomes
+
+    def ask(self, call: Call) -> Procedure:
+        """Return when *call* is delivered, or when its function may run."""
+        if not self.conductor.at_once(call):
+            yield self.conductor.ask(call)
+        elif call.delivered and call.lineage.calls % _BREATH == 0 and self._on_loop():
+            yield asyncio.sleep(0)
+
+    def error_of(self, call: Call) -> BaseException:
+        """What the failed *call* raises: the error itself in the run in which it happened, later one like it."""
+        if call.error is None:
+            step, refuse = call.stored, partial(self.refuse, call.label)
+            if step.value is None:
+                call.error = stored_errors.from_text(step.last_error or "", refuse)
+            else:
+                call.error = stored_errors.decode(step.value, refuse)
+        return call.error
+
+    # ---- calls
+
+    def new_call(self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None) -> Call:
+        """Check and count a call of the present branch."""
+        if type(name) is not str or name not in self._names:
+            self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+            if name in (TIMER, BRANCH_END):
+                self.refuse(name, "the journal uses this name itself: choose another one")
+            if self._tree.renames and name in self._tree.renames:
+                self._join_family(name)
+            self._names.add(name)
+        self._check_place(name)
+        if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
+            self.refuse(missing.step, missing.reason)
+        return self._call_of(self._branch(name), name, kind, args, function)
+
+    def _call_of(self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any) -> Call:
+        branch.becomes_durable()
+        key = branch.keys.pop(name, None) if branch.keys else None
+        call = Call(branch, name, kind)
+        if args or function is not None:
+            call.digest, call.key = self._digest(args, function, key), key
+        return call
+
+    def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
+        return digest_of(self.run.job.id, args, None, key)
+
+    def _check_place(self, name: str) -> None:
+        outer = inside_step.get()
+        if isinstance(outer, Call) and outer.branch.tree is self._tree:
+            self.refuse(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
+        if self._tree.over and self._branch(name) is not self._tree.root:
+            log.error(
+                "step.too_late",
+                step=name,
+                reason="a task or a thread asked for it after its handler had ended",
+                did="did not run it",
+                remedy="let the handler wait for the tasks and threads that it starts",
+            )
+            raise asyncio.CancelledError if asyncio._get_running_loop() else Waiting
+
+    def _branch(self, name: str) -> Branch:
+        """The branch that the caller is in, who asks for the step *name*."""
+        tree = self._tree
+        key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
+        branch = running.get(key) or running.get(threading.get_ident())
+        if branch is not None and branch.tree is tree:
+            return branch
+        if tree.root_key in (None, key):  # middleware, before or after the handler
+            return tree.root
+        return self._stranger(name, key)
+
+    def _stranger(self, name: str, key: object) -> Branch:
+        """The branch of the task or thread *key*, which the run does not know."""
+        self.refuse(name, "it is called in a task or a thread that `job` has not started")
+
+    def _receives(self, call: Call) -> None:
+        """A branch begins to wait for *call*."""
+
+    def unnoticed_messages(self) -> list[Call]:
+        """The messages that came to a branch at which the handler has not looked since."""
+        return []
+
+    def refuse(self, name: str, reason: str) -> NoReturn:
+        """Halt the run, and raise InvalidStep."""
+        error = InvalidStep(self.run.job.kind, name, reason)
+        self.conductor.halt(error)
+        raise error
+
+    def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        try:
+            return check(*args, **options)
+        except InvalidJob as error:
+            reason = f"{error.field} {error.reason}"
+        self.refuse(name, reason)
+
+    # ---- on the event loop, or in a thread
+
+    def _on_loop(self) -> bool:
+        """Whether the caller runs on the event loop of the conductor, which it must not block."""
+        if threading.get_ident() == self._tree.loop_thread:
+            return True
+        loop = asyncio._get_running_loop()
+        return loop is not None and (loop is self._tree.loop or loop is self.host.steps.loop or self._awaits_early())
+
+    def _awaits_early(self) -> bool:
+        """Whether the caller is middleware before an async handler."""
+        return self._tree.root_key is None and self.run.handler is not None and self.run.handler.is_async
+
+    def _drive(self, call: Call, procedure: Procedure) -> Any:
+        if not self._on_loop():
+            return self.in_thread(call, procedure)
+        coroutine = self.on_loop(call, procedure)
+        self.unawaited.add(call, coroutine)
+        return coroutine
+
+    def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
+        """Carry out *procedure* in the current task."""
+        coroutine: Any = drive_async(self._received(call, procedure), _awaitable)
+        coroutine.__name__, coroutine.__qualname__ = "step", call.name  # for the names of branches, and for warnings
+        return coroutine  # type: ignore[no-any-return]
+
+    def in_thread(self, call: Call, procedure: Procedure) -> Any:
+        """Carry out *procedure* in the current thread."""
+        if self._on_loop():
+            self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
+        if asyncio._get_running_loop() is not None and self._is_wrapped_async():
+            self.refuse(
+                call.name, "the handler runs in an event loop of its own: let its decorator return the coroutine"
+            )
+        return drive(self._received(call, procedure), self._take)
+
+    def _is_wrapped_async(self) -> bool:
+        return self.run.handler is not None and inspect.iscoroutinefunction(inspect.unwrap(self.run.handler.fn))
+
+    def _received(self, call: Call, procedure: Procedure) -> Procedure:
+        """Carry out *procedure* for the branch that awaits *call*."""
+        self.unawaited.begun(call)
+        receiver = call.receiver = self._branch(call.name)
+        receiver.becomes_durable()
+        self._receives(call)
+        try:
+            return (yield from procedure)
+        finally:
+            if call not in self.conductor.running:  # else the block of a transaction runs now
+                receiver.call = None
+                if receiver.is_stranger:
+                    self._tree.others.pop(receiver, None)
+
+    def _take(self, what: Any) -> Any:
+        return what.in_thread() if isinstance(what, UserCall) else self.conductor.finish(what)
+
+
+def _awaitable(what: Any) -> Any:
+    return what.on_loop() if isinstance(what, UserCall) else what

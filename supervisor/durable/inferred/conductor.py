@@ -1,0 +1,139 @@
+"""The conductor of a run that is not strict: it also orders locks, time limits of asyncio, and the ends of tasks.
+
+Elsewhere: what it does for all runs (branches/conductor.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.tree import Branch, upwards
+from supervisor.durable.inferred.blocked_threads import InferredUnwinding
+from supervisor.durable.inferred.busy_branches import InferredRest
+from supervisor.durable.inferred.code_digest import code_of
+from supervisor.durable.inferred.holds import AtLimit, AtLock, Queue
+from supervisor.durable.inferred.matching import InferredJournal
+from supervisor.durable.inferred.stuck import Stuck
+from supervisor.durable.journal.call import BranchEnd, Call, Hold, Timer
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.steps import StoredStep
+    from supervisor.durable.inferred.tree import WatchedTree
+    from supervisor.model.outcome import Outcome
+
+
+class InferredConductor(Conductor):
+    """See the module."""
+
+    tree: WatchedTree
+    journal: InferredJournal
+    _recipient: Branch | None = None  # who has got the latest delivery, if that was a message
+
+    def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
+        assert self.run.handler is not None
+        return InferredJournal(self.tree, steps, code_of(self.run.handler.fn))
+
+    def _open(self, steps: Sequence[StoredStep]) -> None:
+        super()._open(steps)
+        for moment in () if steps or self.tree.early is None else self.tree.early.moments:
+            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
+            followers = [*map(BranchEnd, moment.followers)]
+            self.journal.see_at_once(calls, followers)
+            for call in (*calls, *followers):
+                self.notes.add(call)
+
+    @cached_property
+    def rest(self) -> InferredRest:
+        """Waits for branches."""
+        return InferredRest(self.run, self.tree, self.tree.alarms)
+
+    @cached_property
+    def unwinding(self) -> InferredUnwinding:
+        """Ends branches."""
+        return InferredUnwinding(self.run, self.tree)
+
+    @cached_property
+    def _replay(self) -> Stuck:
+        return Stuck(self, self.journal, self.rest, self._at_locks)
+
+    # ---- locks and time limits
+
+    @cached_property
+    def _at_locks(self) -> Queue:
+        return Queue()
+
+    @property
+    def orders_locks(self) -> bool:
+        """Whether a branch has to wait for its turn in front of a lock."""
+        catches_up = not self.loaded or self.journal.wanted is not None or bool(self._at_locks)
+        return catches_up and self.halted is None and self.orders
+
+    def _has_work(self) -> bool:
+        return super()._has_work() or (self.halted is None and bool(self._at_locks))
+
+    def _hold(self, call: Hold) -> bool:
+        if isinstance(call, AtLock):
+            self._at_locks.add(call)
+        elif isinstance(call, AtLimit) and not call.is_late:
+            self.deliver(call)
+        return call.delivered
+
+    async def _release(self) -> bool:
+        passes = self._at_locks.take_due(self.journal) if self._at_locks else None
+        return await (super()._release() if passes is None else self.hand(passes))
+
+    def cancel(self, call: Call) -> None:
+        """The handler no longer waits for *call*."""
+        if isinstance(call, AtLock):
+            self._at_locks.discard(call)
+        super().cancel(call)
+
+    def _check_repeated(self, call: Call) -> None:
+        if isinstance(call, Timer):
+            self.journal.check_timer(call, self.pending.dropped)
+
+    def leave(self, outcome: Outcome) -> bool:
+        """Let the job leave its worker.
+
+        Nothing shows that a branch was in time if it has made no call since. So store an event that no run asks for. A
+        later run passes over it only when all branches rest, and until then no new time limit fires (stuck.py).
+        """
+        tree = self.tree
+        if any(one.in_time_at == one.lineage.calls for one in (tree.root, *list(tree.others))):
+            self.journal.see(rested := BranchEnd(tree.root))
+            self.notes.add(rested)
+        return super().leave(outcome)
+
+    # ---- the ends of tasks and threads
+
+    async def in_turn(self, call: BranchEnd | Hold) -> None:
+        """Return when it is the turn of a branch to end, or to go on."""
+        ends = type(call) is BranchEnd and self.loaded
+        if not (ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call))):
+            await super().in_turn(call)
+
+    def _ends_with_message(self, end: Call) -> bool:
+        """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""
+        journal = self.journal
+        if end.branch.task is None or end.branch not in upwards(self._recipient) or self.halted is not None:
+            return False
+        if self.pending.fresh or journal.wanted is not None or journal.has_due:
+            return False
+        journal.see(end)
+        self.notes.add(end)
+        self._clock = journal.count
+        return True
+
+    async def hand(self, call: Call) -> bool:
+        """Deliver *call*. A thread gets the time to end, or to take its lock."""
+        await super().hand(call)
+        if call.delivered:
+            self._recipient = call.receiver if call.kind == "message" and call.stored.state == "done" else None
+        if isinstance(call, AtLock) and call.branch.task is None:
+            await self.rest.thread_passed(call)
+        elif type(call) is BranchEnd and call.branch.task is None:
+            await self.rest.thread_ended(call)
+        return True

@@ -1,0 +1,86 @@
+"""Where a branch of a later run waits, so that it passes as it did before: at a lock, or at the end of a time limit.
+
+Elsewhere: the patches that stop it there (locks.py, time_limits.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from supervisor.durable.branches.tree import Branch, lineages_of
+from supervisor.durable.journal.call import Hold, Timer
+from supervisor.durable.journal.journal import Journal
+
+_LOOKS_AHEAD: Final = 500
+"""So many stored steps are read for the branches that may share a semaphore."""
+
+
+class AtLock(Hold):
+    """A branch that waits in front of *lock*."""
+
+    def __init__(self, branch: Branch, lock: object) -> None:
+        super().__init__(branch)
+        self.lock = lock
+
+
+class Queue:
+    """The branches of one run that wait in front of locks, in the order in which they came."""
+
+    def __init__(self) -> None:
+        self._calls: dict[AtLock, None] = {}
+        self._by_name: dict[str, AtLock] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._calls)
+
+    def add(self, call: AtLock) -> None:
+        """Let the branch of *call* wait."""
+        self._calls[call] = None
+        self._by_name[call.branch.lineage.name] = call
+
+    def discard(self, call: AtLock) -> None:
+        """Forget *call*, if it is here."""
+        self._calls.pop(call, None)
+
+    def take_due(self, journal: Journal) -> AtLock | None:
+        """A branch that can pass without taking the place of one that passed before it in earlier runs."""
+        if journal.wanted is None:
+            return self.take_any(journal)
+        before: set[str] = set()
+        for _, entry in zip(range(_LOOKS_AHEAD), journal.to_come(), strict=False):
+            if (name := entry.origin.branch) not in before:
+                for call in self._above(name):
+                    if len(before) < max(1, getattr(call.lock, "_value", 1)):
+                        return self._take(call)
+                before.add(name)
+        return None
+
+    def take_any(self, journal: Journal) -> AtLock:
+        """The branch whose next stored step is the earliest, or else the one that came first."""
+        if journal.wanted is not None:
+            self._by_name = {call.branch.lineage.name: call for call in self._calls}  # some may have been exchanged
+        found = (call for entry in journal.to_come() for call in self._above(entry.origin.branch))
+        return self._take(next(found, None) or next(iter(self._calls)))
+
+    def _above(self, name: str) -> Iterator[AtLock]:
+        """The calls of the branch *name*, and of those that lead to it."""
+        return (call for one in lineages_of(name) if (call := self._by_name.get(one)) in self._calls)
+
+    def _take(self, call: AtLock) -> AtLock:
+        del self._calls[call]
+        return call
+
+
+class AtLimit(Hold):
+    """A branch that has come to the end of the block of *timer*. Without one, it only waits for the journal."""
+
+    def __init__(self, branch: Branch, timer: Timer | None = None) -> None:
+        super().__init__(branch)
+        self._timer = timer
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the timer is about to fire. That cancels this call. Ask when the timer was looked up."""
+        step = None if self._timer is None else self._timer.step
+        return step is not None and step.state == "failed" and bool(step.seen) and step.again != "next"

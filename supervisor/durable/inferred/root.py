@@ -1,0 +1,54 @@
+"""Calls a handler that is not strict. This is the only way into this folder.
+
+Elsewhere: the start and the end of each run (durable/root.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from supervisor.durable.inferred.conductor import InferredConductor
+from supervisor.durable.inferred.later_run import EarlierRuns
+from supervisor.durable.inferred.leftovers import heads_for_a_step
+from supervisor.durable.inferred.locks import watch_locks
+from supervisor.durable.inferred.steps import InferredSteps
+from supervisor.durable.inferred.time_limits import watch_passed_limits, watch_time_limits
+from supervisor.durable.inferred.tree import WatchedTree
+from supervisor.durable.inferred.watch import watch
+from supervisor.durable.root import Root
+
+
+class InferredRoot(Root):
+    """The handler of one run."""
+
+    __slots__ = ()
+    _tree_class = WatchedTree
+    _tree: WatchedTree
+
+    def _make_steps(self) -> InferredSteps:
+        conductor = self._tree.conductor = InferredConductor(self._run, self._tree, self._host.steps)
+        return InferredSteps(conductor, self._host)
+
+    def _begin(self) -> None:
+        tree = self._tree
+        watch(tree.loop)
+        if tree.loop is not None:
+            watch_passed_limits()
+        if self._run.job.token > 1 and tree.earlier is None:
+            tree.earlier = EarlierRuns(self._run, tree, self._host.steps, lambda: self.steps)
+            watch_locks()
+            watch_time_limits()
+
+    def _expect_steps(self) -> None:
+        """Make the run durable if a branch is on its way to a step."""
+        if any(map(heads_for_a_step, list(self._tree.others))):
+            _ = self.steps
+
+    def _reading(self) -> Awaitable[None] | None:
+        return None if self._tree.earlier is None else self._tree.earlier.close()
+
+    def let_go(self) -> bool:
+        """Cut the cycles of references among the objects of the run, if it has no branch left."""
+        if is_cut := super().let_go():
+            self._tree.conductor = None
+        return is_cut

@@ -1,0 +1,65 @@
+"""The calls of a handler that is not strict. Any task or thread may make them, and their items are guessed.
+
+Elsewhere: the calls themselves (calls/steps.py).
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.tree import STRANGER, Branch
+from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.durable.host import Host
+from supervisor.durable.inferred.items import digest_of_item
+from supervisor.durable.inferred.series import WorkerSeries, asking
+from supervisor.durable.inferred.watch import MessageTask
+from supervisor.durable.journal.call import Call, Procedure
+from supervisor.durable.journal.origin import digest_of
+
+
+class InferredSteps(WorkerSteps):
+    """See the module."""
+
+    def __init__(self, conductor: Conductor, host: Host) -> None:
+        super().__init__(conductor, host)
+        self._strangers: dict[object, Branch] = {}
+        self._in_background: list[tuple[Call, MessageTask]] = []  # messages for tasks that nothing waited for
+
+    def series(self, *, for_parent: bool) -> WorkerSeries:
+        """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""
+        return WorkerSeries(self, self._branch("agent"), for_parent=for_parent)
+
+    def _call_of(self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any) -> Call:
+        series = asking.get()
+        call = super()._call_of(branch if series is None else series.branch, name, kind, args, function)
+        if series is not None:
+            series.adopt(call, branch)
+        elif not args and function is None and kind != "jobs":
+            call.digest = digest_of_item(self.run.job.id, self._tree.package)
+        return call
+
+    def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
+        return digest_of(self.run.job.id, args, function, key)
+
+    def _stranger(self, name: str, key: object) -> Branch:
+        tree = self._tree
+        if key not in self._strangers:  # it was not started in a way that the patches notice
+            self._strangers[key] = stranger = tree.spawn(tree.root, STRANGER)
+            stranger.is_stranger = True
+            del tree.others[stranger]
+        return self._strangers[key]
+
+    def _receives(self, call: Call) -> None:
+        if call.receiver is not None and call.receiver.is_stranger:
+            self._tree.others[call.receiver] = None
+
+    def _wait(self, call: Call) -> Procedure:
+        value = yield from super()._wait(call)
+        if (receiver := call.receiver) and isinstance(receiver.task, MessageTask) and not receiver.is_awaited:
+            self._in_background.append((call, receiver.task))
+        return value
+
+    def unnoticed_messages(self) -> list[Call]:
+        """The messages that came to a task at which the handler has not looked since."""
+        return [*super().unnoticed_messages(), *(call for call, task in self._in_background if not task.noticed)]

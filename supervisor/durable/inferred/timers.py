@@ -1,0 +1,74 @@
+"""The time limits of `asyncio.timeout`, `wait_for`, `wait` and `as_completed`, as waits of the journal.
+
+Elsewhere: how they are noticed (time_limits.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Any
+
+from supervisor.durable.inferred.tree import WatchedBranch
+from supervisor.durable.journal.call import Timer
+from supervisor.durable.journal.origin import NO_DIGEST
+
+
+class LoopTimer(Timer):
+    """One such limit. For asyncio it is the handle of a timer."""
+
+    branch: WatchedBranch
+    handle: asyncio.Handle
+    _source_traceback = None  # asyncio's call_later reads it
+
+    def __init__(self, branch: WatchedBranch, for_s: float, fire: Callable[[], Any]) -> None:
+        super().__init__(branch, for_s)
+        self._fire = fire
+        self._context = copy_context()
+
+    def set(self, handle: asyncio.Handle) -> None:
+        """Let it run. *handle* is the loop's promise to call `passed`."""
+        self.handle, tree = handle, self.branch.tree
+        tree.timers[self] = None
+        if tree.conductor is not None:
+            tree.conductor.poke()
+
+    def passed(self) -> None:
+        """The time has passed. In a durable run, the conductor fires it when it is its turn."""
+        tree = self.branch.tree
+        if tree.earlier is not None and tree.earlier.unknown:
+            tree.earlier.begin_to_look().add_done_callback(self._looked, context=self._context)
+        elif tree.conductor is None or tree.over or tree.conductor.run.finished:
+            tree.timers.pop(self, None)
+            tree.so_far().fires(self)
+            self.delivered = True
+            self._fire()
+        else:
+            tree.conductor.poke()
+
+    def _looked(self, _: object) -> None:
+        if self in self.branch.tree.timers:
+            self.passed()
+
+    def fire(self) -> None:
+        """Do what asyncio wants done when the time has passed."""
+        self.handle.cancel()
+        self._context.run(self._fire)
+
+    def cancel(self) -> None:
+        """The limit no longer applies."""
+        self.handle.cancel()
+        tree, conductor = self.branch.tree, self.branch.tree.conductor
+        if not self.delivered and (conductor is None or (conductor.loaded and conductor.journal.wanted is None)):
+            self.branch.in_time_at = self.branch.lineage.calls
+        if tree.timers.pop(self, self) is self and conductor is not None:
+            conductor.cancel(self)
+
+
+class NoTime(LoopTimer):
+    """The limit of a `wait_for` that had no time left. Its coroutine has not begun, so later runs have to know it."""
+
+    def __init__(self, branch: WatchedBranch, fire: Callable[[], Any]) -> None:
+        super().__init__(branch, 0.0, fire)
+        self.digest = f"{NO_DIGEST}none"

@@ -1,0 +1,93 @@
+"""The branches of a run whose tasks, threads and timers are noticed by patches.
+
+Always true: the patches act only on a branch that `outside_of_steps` returns, and so never on a strict handler.
+
+Elsewhere: what all runs have (branches/tree.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from supervisor.durable.branches.tree import Branch, Tree, here, running
+from supervisor.durable.inferred.first_run import Early
+from supervisor.model.job import Job
+
+if TYPE_CHECKING:
+    from supervisor.durable.inferred.busy_branches import Alarm
+    from supervisor.durable.inferred.conductor import InferredConductor
+    from supervisor.durable.inferred.later_run import EarlierRuns
+
+_MOST_WITHOUT_STEPS: Final = 1000
+
+
+def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
+    """The branch that the caller is in, or that of its *thread*, if it is watched and in no step."""
+    branch = running.get(thread or here()) if running else None
+    if type(branch) is not WatchedBranch or branch.call is not None:
+        return None
+    return branch if branch.tree.watched and not branch.tree.over else None
+
+
+class WatchedBranch(Branch):
+    """A branch of a `WatchedTree`."""
+
+    tree: WatchedTree
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether something waits for its end, apart from the callback of watch.py."""
+        return self.waiters > 0 or self.pool is not None or len(self.callbacks) > 1
+
+    @property
+    def callbacks(self) -> list[object]:
+        """What its task calls when it is done."""
+        return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
+
+    @property
+    def fingerprint(self) -> int:
+        """A hash for its task or future that is the same in all runs. So a set of them has the same order."""
+        return zlib.crc32(f"{self.tree.job_id}{self.lineage.name}".encode())
+
+    @property
+    def has_ordered_end(self) -> bool:
+        """Whether the journal says when it ends. Of the many tasks of a crawl that have no steps, only the first do."""
+        return self.own and not self.serves and (self.durable or self.ordinal <= _MOST_WITHOUT_STEPS)
+
+
+class WatchedTree(Tree):
+    """See the module."""
+
+    branch_class = WatchedBranch
+    strayed = False
+    watched = True
+    """Whether the patches act on it."""
+    conductor: InferredConductor | None = None
+    earlier: EarlierRuns | None = None
+    """None in the first run of a job."""
+    early: Early | None = None
+    """What has happened while there was no conductor."""
+
+    def __init__(self, package: str, job_id: int) -> None:
+        super().__init__(package, job_id)
+        self.alarms: list[Alarm] = []
+
+    def notice(
+        self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: str = ""
+    ) -> WatchedBranch:
+        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
+        branch = self.spawn(parent, "/" + str(getattr(function, "__name__", "")).replace(" ", ""), mark, own=own)
+        inner = "<" in str(getattr(function, "__qualname__", ""))
+        branch.knows_job = own and (inner or any(type(one) is Job for one in args))
+        return cast("WatchedBranch", branch)
+
+    def suspends(self, future: Any) -> None:
+        """The ends of tasks have places in the journal themselves. Any other *future* is unknown to it."""
+        self.strayed = not all(isinstance(one, asyncio.Task) for one in getattr(future, "_children", (future,)))
+
+    def so_far(self) -> Early:
+        """`early`, which any thread may be the first to need."""
+        return self.early or vars(self).setdefault("early", Early())
