@@ -500,3 +500,17 @@ def test_a_follow_up_that_could_be_lost_or_not_be_called_is_refused(stage, funct
 def test_a_function_without_the_decorator_is_no_follow_up(stage):
     with pytest.raises(InvalidHandler, match="when_dead must be a function with @handler, not function"):
         declared(lambda: None, when_dead=one)
+
+
+def test_steps_that_one_statement_has_stored_come_in_the_order_in_which_they_ended(stage, told):
+    async def order(job: Job):
+        ended = asyncio.Event()
+
+        async def fast():
+            ended.set()
+
+        await asyncio.gather(job.step("slow", ended.wait), job.step("fast", fast))
+        raise Cancel("no")
+
+    stage.play(order, when_dead=told)
+    assert [step.name for step in told.got[0].steps] == ["fast", "slow"]

@@ -45,7 +45,7 @@ begin
                     'name', s.name, 'number', s.number, 'origin', s.origin,
                     'stored', case when s.value::text ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then s.value::jsonb
                                    else to_jsonb(coalesce(s.value::text, 'null')) end)
-                    order by s.ended_at, s.place) filter (where s.state = 'done'), '[]'),
+                    order by s.ended_at, s.seen, s.place) filter (where s.state = 'done'), '[]'),
                 'unfinished', coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin)
                     order by s.place) filter (where s.state <> 'done' and s.kind = 'step'), '[]'))
               from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction'));
