@@ -39,12 +39,20 @@ def migrate(
         bool, typer.Option("--keep-newer", help="Leave the schema of a newer release as it is, and do not fail.")
     ] = False,
     as_json: Json = False,
+    as_release: Annotated[
+        str | None,
+        typer.Option(metavar="RELEASE", help="Also store that your handlers expect the behaviour of this release."),
+    ] = None,
 ) -> None:
     """Create the schema, or upgrade it to this release.
 
     It refuses a schema of a newer version, with exit code 78. Two releases can share a version and still have different
     functions: it then installs its own over those of an older release, and keeps those of a newer one. `run` exits with
     78 if the schema or its functions are older than its release.
+
+    Calls of the running release wait at most 1.5 s while it takes its locks, and then for its transaction. If a longer
+    transaction is in the way, such as that of pg_dump, it names that one and waits for up to 60 s, while jobs go on.
+    What it makes belongs to the owner of the schema, whoever runs it.
 
     An index on a table of more than 16 MiB is built after the transaction, while jobs run. The command ends when it is
     ready, or when it has waited 60 s for an older transaction. `doctor` names an index that is still missing.
@@ -55,7 +63,8 @@ def migrate(
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase
-    from supervisor.cli.error_report import wrong_use
+    from supervisor.cli.error_report import say, wrong_use
+    from supervisor.compatibility import release_of
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
     from supervisor.db.schema.migrate import MigrationReport, known_version
@@ -74,10 +83,16 @@ def migrate(
         raise wrong_use("--from", "needs --sql")
     if since is not None and not 0 <= since <= known_version():
         raise wrong_use("--from", f"must be 0 to {known_version()}, the version of this release")
+    if as_release is not None and print_only:
+        raise wrong_use("--as-release", "cannot be used with --print")
+    try:
+        release = None if as_release is None else release_of(as_release)
+    except ValueError as error:
+        raise wrong_use("--as-release", str(error)) from None
     settings = load(several=not as_sql, database_url=database_url, schema=schema)
     prefix = (role_prefix or settings.schema_) if roles else None
     if as_sql:
-        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name))
+        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name, release))
         return
     if prefix is not None and print_only:
         sys.stdout.write(role_script(settings.schema_, prefix))
@@ -86,7 +101,14 @@ def migrate(
     def work(one: Settings) -> MigrationReport:
         with database(one, migrated=False) as url, refusals(one.schema_):
             try:
-                return apply(url, one.schema_, role_prefix=prefix, database_name=one.database_name)
+                return apply(
+                    url,
+                    one.schema_,
+                    role_prefix=prefix,
+                    database_name=one.database_name,
+                    as_release=release,
+                    say=lambda text: say(output.clean(text)),
+                )
             except SchemaTooNew as newer:
                 if not keep_newer:
                     raise
@@ -117,12 +139,14 @@ def _document(report: MigrationReport) -> dict[str, Any]:
         "functions_installed": report.functions_installed,
         "functions_of": report.functions_of,
         "roles": list(report.roles),
+        **({} if report.as_release is None else {"as_release": report.as_release}),
         **({} if report.named is None else {"named": report.named, "earlier_ids": report.earlier_ids}),
     }
 
 
 def _show(report: MigrationReport) -> None:
     from supervisor.cli import output
+    from supervisor.compatibility import kept_by
     from supervisor.db.schema.migrate import known_version
     from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
     from supervisor.runtime.id_ranges import ids_of
@@ -136,6 +160,8 @@ def _show(report: MigrationReport) -> None:
         changed = "its functions were replaced" if report.functions_installed else "nothing to do"
         if report.named is not None and not report.functions_installed:
             changed = "it got its name"
+        if report.as_release is not None and not report.functions_installed:
+            changed = "stored the release"
         if report.after > known_version():
             changed = "left it as it is, because it is newer than this release"
         if report.functions_of is not None:
@@ -143,6 +169,10 @@ def _show(report: MigrationReport) -> None:
         out.print(f"schema {report.schema} is at version {report.after}: {changed}")
     else:
         out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
+    if report.as_release is not None:
+        out.print(f"behaviour as in release {report.as_release}, for supervisors that start from now on")
+        if kept_by(report.as_release):
+            out.print("note      `supervisor doctor` lists what later releases do differently")
     for role in report.roles:
         out.print(f"granted   {role}")
     if report.named is not None:

@@ -288,22 +288,22 @@ def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
 def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Enqueues must not queue behind the migration's lock. Here each would fail after half a second."""
+    """Enqueues must not queue behind the migration's lock. Here each would fail if it had to wait."""
     _scripts(monkeypatch, "schema/migrations", [("9998_more", "alter table {schema}.job add column more int")])
     reader = db.connect(autocommit=False)
     reader.execute("select count(*) from supervisor.job")
     with ThreadPoolExecutor(1) as pool:
-        migrating = pool.submit(migrate, db.conninfo, lock_timeout_s=60)
+        said: list[str] = []
+        migrating = pool.submit(migrate, db.conninfo, lock_timeout_s=60, say=said.append)
         conn = db.connect()
-        conn.execute("set lock_timeout = '500ms'")
-        waits = (
-            "select count(*)::int from pg_locks where not granted and mode = 'AccessExclusiveLock' "
-            "and database = (select oid from pg_database where datname = current_database())"
+        conn.execute("set lock_timeout = '1ms'")
+        wait_until(
+            lambda: enqueue(conn, "t.noop") and (said or migrating.done()), 50, "the migration says why it waits"
         )
-        for _ in range(3):
-            wait_until(lambda: migrating.done() or db.value(waits), 50, "the migration waits for its lock")
-            enqueue(conn, "t.noop")  # raises LockNotAvailable where it waits for longer
-            assert not migrating.done()
+        enqueue(conn, "t.noop")
+        assert not migrating.done()
+        [line] = said
+        assert f"pid {reader.info.backend_pid} (test)" in line
         reader.rollback()
         assert migrating.result(60).applied == ("9998_more",)
     enqueue(conn, "t.noop")

@@ -1,7 +1,9 @@
 """Calls of the published release that are under way while the schema is migrated.
 
-Such a call waits for a table that the migration has locked. It then goes on with its old text, on the new tables and
-with the new functions. Each test holds many calls like that, in a migration whose transaction it keeps open.
+A script inside of a transaction has no doors. So such a call waits for a table that the migration has locked, and then
+goes on with its old text, on the new tables and with the new functions.
+
+Each test holds many calls like that, in a migration whose transaction it keeps open.
 """
 
 import json
@@ -189,7 +191,8 @@ def test_a_check_of_the_gates_admits_the_jobs(old, across_the_migration, first):
     gates = ["parents", "order", "concurrency", "rate"]
     jobs = [(old.value(enqueue(GATES[gate], key)),) for gate in gates[gates.index(first) :] for key in "ab"]
 
-    assert across_the_migration({"check": CHECK_GATES}) == {"check": [(len(jobs),)]}
+    check = CHECK_GATES.replace("pass_gates", "pass_notes")  # pass_gates would leave the check to its next call
+    assert across_the_migration({"check": check}) == {"check": [(len(jobs),)]}
 
     assert old.rows("select id from supervisor.job where run_at <= now() order by id") == jobs
 
@@ -201,7 +204,8 @@ def test_the_script_and_a_transaction_that_needs_more_tables_do_not_deadlock(old
         caller.execute(f"select from supervisor.{table}")
         migration = old.connect()
         upgrade = pool.submit(migration.execute, upgrade_of(old))
-        old.wait_for(WAITING, 1)
+        waits = "select wait_event from pg_stat_activity where pid = %s"
+        old.wait_for(waits, "PgSleep", 30, [migration.info.backend_pid])
         caller.execute(enqueue(GATES["order"], "a"))
     upgrade.result()
 

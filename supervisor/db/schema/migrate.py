@@ -6,9 +6,9 @@ number of processes may migrate at once, and a failure leaves the schema as it w
 Functions are installed again after each migration, and if their text differs from the installed one. But if a newer
 release has installed them, they stay: two releases may have the same schema version and different functions.
 
-If another transaction holds a lock on a table, the migration tries several times, with a short wait each and pauses in
-between. A statement that waits for a table lock blocks all later users of the table. Indexes on large tables are
-built after the transaction (late_indexes.py). With Citus, the migration stays on its server (citus.py).
+Calls of the installed release wait at a door meanwhile (door.py), so the migration gets its locks under load
+(locking.py). What it makes belongs to the schema's owner (ownership.py). Indexes on large tables are built after the
+transaction (late_indexes.py). With Citus, the migration stays on its server (citus.py).
 
 Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
 after a migration: migrations only add things, and functions keep their names and parameters until no released version
@@ -16,32 +16,40 @@ calls them (CONTRIBUTING.md).
 """
 
 import hashlib
+import logging
 import random
 import time
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
+from supervisor.compatibility import kept_by
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.db.schema import (
     carried_rights,
     citus,
+    door,
     expected_release,
     installing,
     late_indexes,
+    locking,
     naming,
     own_tables,
+    ownership,
     roles,
 )
+from supervisor.db.schema.locking import LOCK_WAIT_S
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
-from supervisor.runtime.version import VERSION, older
+from supervisor.runtime.version import VERSION, older, older_in_sql
 
-_LOCK: Final = "select pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
+_LOCK: Final = f"select {locking.ONE_AT_A_TIME}"
 _BUILDS: Final = "select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor indexes ' || {schema_literal}, 0))"
 PARTITIONS_AHEAD: Final = 3
 TABLE: Final = (
@@ -49,24 +57,31 @@ TABLE: Final = (
     "applied_at timestamptz not null default clock_timestamp(), functions text)"
 )
 COLUMN: Final = "alter table {schema}.migration add column if not exists functions_by text"
+# "create schema if not exists" needs the right to create even if the schema exists, and "add column if not exists"
+# waits for a dump even if the column exists.
+BOOKKEEPING: Final = f"""
+    if not exists (select from pg_catalog.pg_namespace where nspname = {{schema_literal}}) then
+        create schema {{schema}};
+    end if;
+    {TABLE};
+    if (select count(*) < 2 from pg_catalog.pg_attribute
+         where attrelid = to_regclass('{{schema}}.migration') and attname in ('functions_by', 'roles')) then
+        {COLUMN}, add column if not exists roles text;
+    end if;
+"""
+_PREPARATION: Final = """
+    if to_regclass('{{schema}}.migration') is not null then
+        if (select m.version < {known} or m.version = {known} and m.functions <> '{digest}' and not {is_newer}
+              from {{schema}}.migration m order by m.version desc limit 1) then{fit}
+        end if;
+    end if;
+"""
 _CONNECT_S: Final = 10.0
-LOCK_WAIT_S: Final = 0.2
-"""How long one try waits for a table lock. Statements that need the table later have to wait behind it."""
 _PAUSES_S: Final = (1.0, 2.0, 3.0)
 _NO_LIMITS: Final = (
     "select set_config(name, '0', true) from unnest(array['statement_timeout', 'lock_timeout', 'transaction_timeout', "
     "'idle_in_transaction_session_timeout']) as name where current_setting(name, true) is not null"
 )
-_HOLDER: Final = """
-select a.pid, a.application_name, extract(epoch from clock_timestamp() - a.xact_start)::int
-  from pg_catalog.pg_locks l
-  join pg_catalog.pg_class c on c.oid = l.relation
-  join pg_catalog.pg_namespace n on n.oid = c.relnamespace
-  join pg_catalog.pg_stat_activity a on a.pid = l.pid
- where n.nspname = %s and l.granted and a.xact_start is not null and a.pid <> pg_catalog.pg_backend_pid()
- order by a.xact_start
- limit 1
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +96,7 @@ class MigrationReport:
         roles: The roles that were granted their rights.
         named: The name that the database has got now. None if it has got none, or had it before.
         earlier_ids: The last job id that it gave out before it got that name; else 0.
+        as_release: The release that it expects, if that was asked for, or is an earlier one after an upgrade.
     """
 
     schema: str
@@ -92,6 +108,7 @@ class MigrationReport:
     roles: tuple[str, ...] = ()
     named: str | None = None
     earlier_ids: int = 0
+    as_release: str | None = None
 
 
 class Installed(NamedTuple):
@@ -120,6 +137,10 @@ def functions_digest(schema: str) -> str:
     return digest.hexdigest()
 
 
+def _log_wait(text: str) -> None:
+    logging.getLogger("supervisor.migrate").warning("the migration is %s", text)
+
+
 def migrate(
     conninfo: str,
     schema: str = "supervisor",
@@ -127,54 +148,71 @@ def migrate(
     lock_timeout_s: float = 60.0,
     role_prefix: str | None = None,
     database_name: str | None = None,
+    as_release: str | None = None,
+    say: Callable[[str], object] = _log_wait,
 ) -> MigrationReport:
     """Create *schema*, or upgrade it to this version. This is one transaction, on the server that accepts writes.
 
     Args:
         lock_timeout_s: For how many seconds the migration tries again while other transactions hold locks that it
-            needs. Each try waits at most LOCK_WAIT_S for a lock. Claims and enqueues wait behind it, and go on between
-            two tries.
+            needs. Claims and enqueues go on meanwhile.
         role_prefix: Also create the roles with this prefix, and grant them the rights in rights.py. None: if something
             was installed, roles that were created earlier get their rights again.
         database_name: Give the database this name, and the range of job ids that belongs to it (naming.py). None
             leaves both as they are.
+        as_release: Store that the programs of this database expect the behaviour of this release.
+        say: Takes a line about each long transaction that the migration waits for.
 
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
-        SettingsInvalid: The database has another name, or ids above those of this one. Nothing was changed.
+        SettingsInvalid: The database has another name, or ids above those of this one, or functions of the queue
+            belong to another role. Nothing was changed.
         RolesRefused: The roles cannot be created. Nothing was changed.
         CitusUnsupported: The queue cannot work in this set-up of Citus. Nothing was changed.
         DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed,
             unless the error says that only an index is missing.
     """
     statements.check_schema(schema)
+    store_release = "" if as_release is None else expected_release.storing(as_release)
     made = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_S)
     until, tries = time.monotonic() + lock_timeout_s, 0
+
+    def heard(notice: psycopg.errors.Diagnostic) -> None:
+        if notice.sqlstate == locking.WAITS:
+            say(notice.message_primary or "")
+
     with connect_sync(made, statement_timeout_s=0) as conn:
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+        conn.add_notice_handler(heard)
         while True:
             tries += 1
             try:
-                with conn.transaction():
-                    report = _migrate(conn, schema, min(LOCK_WAIT_S, lock_timeout_s), role_prefix, database_name)
+                with _behind_doors(conn, schema) as cur:
+                    report = _migrate(cur, schema, until, role_prefix, database_name)
+                    _run_block(cur, schema, store_release)
+                    release = expected_release.read(conn, schema)
                     unfinished = late_indexes.missing(conn, schema)
                 break
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
                 pause = random.uniform(0.5, 1.0) * _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
                 if time.monotonic() + pause > until:
-                    raise DatabaseUnavailable(_blocked(conn, schema, tries, lock_timeout_s), 0.0) from error
+                    raise DatabaseUnavailable(
+                        f"migration undone after {lock_timeout_s:g} s: {first_line(error)}. Nothing was changed: wait "
+                        "until long transactions have ended, or end them, and migrate again",
+                        0.0,
+                    ) from error
                 time.sleep(pause)
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration undone: {first_line(error)}", 0.0) from error
             except psycopg.Error as error:
-                if error.sqlstate == naming.REFUSED:
+                if error.sqlstate in (naming.REFUSED, ownership.REFUSED):
                     raise SettingsInvalid([first_line(error)]) from error
                 if error.sqlstate == citus.REFUSED:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
         if unfinished:
             _build_indexes(conn, made, schema, lock_timeout_s)
-    return report
+    return replace(report, as_release=release) if as_release or (report.applied and kept_by(release)) else report
 
 
 def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patience_s: float) -> None:
@@ -202,33 +240,52 @@ def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patien
                 time.sleep(pause)
 
 
-def _blocked(conn: psycopg.Connection, schema: str, tries: int, patience_s: float) -> str:
-    """Say why a migration has given up, and name the oldest transaction that holds a lock on the schema's tables."""
-    row = conn.cursor(row_factory=tuple_row).execute(_HOLDER, (schema,)).fetchone()
-    who = "" if row is None else f", the oldest is that of pid {row[0]} ({row[1] or 'no name'}), open for {row[2]} s"
-    return (
-        f"migration undone: in {tries} tries within {patience_s:g} s other transactions held locks that it needs{who}. "
-        "Nothing was changed: wait until they have ended, or end them, and migrate again"
-    )
+def preparation(schema: str) -> str:
+    """PL/pgSQL for a transaction before that of the migration. It fits the doors, if there is something to install."""
+    is_newer = older_in_sql(VERSION, "to_jsonb(m) ->> 'functions_by'")
+    fit = door.fit(locking.tables())
+    return _PREPARATION.format(known=known_version(), digest=functions_digest(schema), is_newer=is_newer, fit=fit)
+
+
+@contextmanager
+def _alone(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
+    """A transaction beside which no other migration of *schema* runs."""
+    with conn.transaction():
+        cur = conn.cursor(row_factory=tuple_row)
+        # The time limits of the role are meant for other work. Behind a pooler the session still has them. Without
+        # limits, this waits for another migration as long as that takes.
+        cur.execute(_NO_LIMITS)
+        cur.execute(_LOCK.encode(), (schema,))
+        cur.execute(f"set local lock_timeout = '{LOCK_WAIT_S} s'; set local client_min_messages = notice".encode())
+        cur.execute(citus.STAY_LOCAL.encode())
+        cur.execute(citus.refusals(schema, TABLES).encode())
+        yield cur
+
+
+@contextmanager
+def _behind_doors(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
+    """The transaction of a migration. If it fails, the functions get their own text back."""
+    with _alone(conn, schema) as cur:
+        _run_block(cur, schema, preparation(schema))
+    try:
+        with _alone(conn, schema) as cur:
+            yield cur
+    except SchemaTooNew:
+        raise  # any doors are those of a later release
+    except BaseException as error:
+        try:
+            with _alone(conn, schema) as cur:
+                _run_block(cur, schema, door.REMOVE)
+        except psycopg.Error as second:
+            error.add_note(f"the functions take a shared lock until the next migration: {first_line(second)}")
+        raise
 
 
 def _migrate(
-    conn: psycopg.Connection, schema: str, lock_wait_s: float, role_prefix: str | None, database_name: str | None
+    cur: psycopg.Cursor[tuple[Any, ...]], schema: str, until: float, role_prefix: str | None, database_name: str | None
 ) -> MigrationReport:
-    cur = conn.cursor(row_factory=tuple_row)
-    # The time limits of the role are meant for other work. Behind a pooler the session still has them. Without limits,
-    # this waits for another migration as long as that takes.
-    cur.execute(_NO_LIMITS)
-    cur.execute(_LOCK, (schema,))
-    cur.execute("select set_config('lock_timeout', %s, true)", (f"{int(lock_wait_s * 1000)}ms",))
-    cur.execute(citus.STAY_LOCAL.encode())
-    cur.execute(citus.refusals(schema, TABLES).encode())
-    name = sql.Identifier(schema)
-    cur.execute("select 1 from pg_catalog.pg_namespace where nspname = %s", (schema,))
-    if cur.fetchone() is None:  # "create schema if not exists" needs the right to create even if the schema exists
-        cur.execute(sql.SQL("create schema {}").format(name))
-    for statement in (TABLE, COLUMN):
-        cur.execute(statements.render(statement, schema).encode())
+    conn, name = cur.connection, sql.Identifier(schema)
+    _run_block(cur, schema, BOOKKEEPING)
     cur.execute(sql.SQL("select coalesce(max(version), 0) from {}.migration").format(name))
     row = cur.fetchone()
     before = int(row[0]) if row else 0
@@ -242,7 +299,10 @@ def _migrate(
     kept = by if functions not in (None, digest) and older(VERSION, by) else None
     install = functions != digest and kept is None  # so it is after any migration
     if install:
-        _run_block(cur, schema, carried_rights.note() + expected_release.NOTE)
+        _run_block(cur, schema, ownership.refusal() + carried_rights.note() + expected_release.NOTE)
+    hand_over = ownership.hand_over()
+    deadline = f"give_up_at timestamptz := clock_timestamp() + '{min(until - time.monotonic(), 1e9):f} s'"
+    _run_block(cur, schema, f"declare {deadline}; begin {locking.take()} end;")
     applied = []
     for script, text in statements.scripts("schema/migrations"):
         version = version_of(script)
@@ -259,6 +319,7 @@ def _migrate(
             (digest, VERSION, known),
         )
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
+    _run_block(cur, schema, door.REMOVE + hand_over)
     granted = roles.apply(cur, schema, role_prefix, renewed=install, functions_of=kept)
     own_tables.keep_in_sight(cur, schema, before)
     cur.execute(citus.two_phase(schema, TABLES).encode())

@@ -175,7 +175,6 @@ def apply(
         RolesRefused: A role is missing and this role may not create it, or the functions are those of a newer release.
     """
     where = sql.Identifier(schema)
-    cur.execute(sql.SQL("alter table {}.migration add column if not exists roles text").format(where))
     if functions_of is not None:
         if prefix is not None:
             raise RolesRefused(

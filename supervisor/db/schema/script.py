@@ -5,8 +5,8 @@
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
-Like `migrate`, it waits only briefly for a lock, gives all its locks back, and tries again. So it gives way before the
-server looks for a deadlock and ends a producer. It tries for the caller's `lock_timeout`, or for a minute without one.
+It takes its locks as `migrate` does (locking.py), and tries for the caller's `lock_timeout`, or for a minute without
+one. The doors (door.py) need a commit before the migration, so a script inside of a transaction does without them.
 
 Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
 too leaves the functions of a newer release alone. It gives the settings of Citus back, because the caller's transaction
@@ -24,11 +24,14 @@ from supervisor.db import statements
 from supervisor.db.schema import (
     carried_rights,
     citus,
+    door,
     expected_release,
     installing,
     late_indexes,
+    locking,
     migrate,
     naming,
+    ownership,
     roles,
 )
 from supervisor.db.schema.rights import PURPOSES, TABLES
@@ -47,26 +50,38 @@ declare
     lock_timeout constant text := current_setting('lock_timeout');
     patience constant interval := coalesce(nullif(lock_timeout::interval, '0'), '{patience_s} s');
     give_up_at timestamptz;
+    may_commit boolean;
+    failure text;
+    error_code text;
+    error_detail text;
+    error_hint text;
 begin
-    perform pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || {{schema_literal}}, 0));
-    {stay_local}
+    -- Both commits fail. The reason is the same only if this statement is part of a larger transaction.
+    begin
+        execute 'do $$ begin commit; end $$';
+    exception when invalid_transaction_termination then
+        failure := sqlerrm;
+    end;
+    begin
+        commit;
+    exception when invalid_transaction_termination then
+        may_commit := sqlerrm <> failure;
+    end;
+    if may_commit then
+        {alone}{preparation}
+        commit;
+    end if;
+    {alone}
     give_up_at := clock_timestamp() + patience;
     loop
     begin
-    perform set_config('lock_timeout', '{lock_wait_ms}ms', true);
-    {refusals}
-    if not exists (select from pg_catalog.pg_namespace where nspname = {{schema_literal}}) then
-        create schema {{schema}};
-    end if;
-    {table};
-    {column};
+    perform set_config('lock_timeout', '{lock_wait_s} s', true);{bookkeeping}
     installed := (select coalesce(max(version), 0) from {{schema}}.migration);
     if installed <> {since} then
         raise exception 'schema {{schema}} has version %, and this text upgrades version {since}', installed
             using hint = format('Make the text for it: supervisor migrate --sql --from %s', installed);
     end if;
 """
-_LOCK_JOBS: Final = "    lock table {schema}.job;\n"
 _MIGRATION: Final = """
     -- {name}
     execute $sql$
@@ -92,7 +107,6 @@ _REFUSE_ROLES: Final = (
 _END: Final = """
     update {{schema}}.migration set functions = '{digest}', functions_by = '{release}' where version = {known};
     perform {{schema}}.make_partitions({partitions});
-    alter table {{schema}}.migration add column if not exists roles text;
 """
 _CREATE_ROLE: Final = """\
     if not exists (select from pg_catalog.pg_roles where rolname = '{name}') then
@@ -113,14 +127,23 @@ $sql$, '{{role}}', prefix || '_{purpose}');
         end if;
 """
 _LAST: Final = """\
-    end functions;{naming}
+    end functions;{last}
     {two_phase}
     exit;
-    exception when lock_not_available or deadlock_detected then
-        if clock_timestamp() > give_up_at then
-            raise;
+    exception when others then
+        -- Only a lock that was not available, or a deadlock, is worth another try.
+        if sqlstate not in ('55P03', '40P01') or clock_timestamp() > give_up_at then
+            if not may_commit then
+                raise;
+            end if;
+            get stacked diagnostics error_code = returned_sqlstate, failure = message_text,
+                                    error_detail = pg_exception_detail, error_hint = pg_exception_hint;
         end if;
     end;
+    if error_code is not null then{remove_doors}
+        commit;
+        raise exception using errcode = error_code, message = failure, hint = concat(error_detail, error_hint);
+    end if;
     perform pg_sleep(0.2 + 0.6 * random());
     end loop;
     perform set_config('lock_timeout', lock_timeout, true);
@@ -130,22 +153,35 @@ $migrate$;
 """
 
 
-def script(schema: str, since: int = 0, role_prefix: str | None = None, database_name: str | None = None) -> str:
+def script(
+    schema: str,
+    since: int = 0,
+    role_prefix: str | None = None,
+    database_name: str | None = None,
+    as_release: str | None = None,
+) -> str:
     """The SQL that upgrades *schema* from version *since* to that of this release. 0 stands for no schema.
 
     Args:
         role_prefix: Also create the roles with this prefix. None: only roles that exist get their rights again.
         database_name: Also give the database this name, and its range of job ids.
+        as_release: Also store that its programs expect the behaviour of this release.
     """
     known = migrate.known_version()
     named = {"since": since, "known": known, "release": VERSION}
-    local = {"citus_settings": citus.SETTINGS, "stay_local": citus.STAY_LOCAL}
-    refusals = citus.refusals(schema, TABLES)
-    waits = {"patience_s": _PATIENCE_S, "lock_wait_ms": int(migrate.LOCK_WAIT_S * 1000)}
-    parts = [_BEGIN.format(table=migrate.TABLE, column=migrate.COLUMN, refusals=refusals, **local, **named, **waits)]
-    if 0 < since < known:  # producers and workers take this table first, so none of them then holds another one
-        parts.append(_LOCK_JOBS)
-    parts.append(carried_rights.note() + expected_release.NOTE)
+    one_at_a_time = f"perform {locking.ONE_AT_A_TIME};" % "{schema_literal}"
+    begin = _BEGIN.format(
+        citus_settings=citus.SETTINGS,
+        alone="\n".join([one_at_a_time, citus.STAY_LOCAL, citus.refusals(schema, TABLES)]),
+        preparation=migrate.preparation(schema) if since else "",
+        bookkeeping=migrate.BOOKKEEPING,
+        patience_s=_PATIENCE_S,
+        lock_wait_s=locking.LOCK_WAIT_S,
+        **named,
+    )
+    parts = [begin, carried_rights.note(), expected_release.NOTE]
+    if since:
+        parts += [ownership.refusal(), locking.take()]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
@@ -165,7 +201,9 @@ def script(schema: str, since: int = 0, role_prefix: str | None = None, database
         made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
     name = "" if database_name is None else naming.naming(schema, database_name)
     made += _rights(schema, roles.additions if role_prefix is None else roles.grants)
-    return made + _LAST.format(naming=name, two_phase=citus.two_phase(schema, TABLES))
+    last = door.REMOVE + ownership.hand_over() + name + (expected_release.storing(as_release) if as_release else "")
+    end = _LAST.format(last=last, two_phase=citus.two_phase(schema, TABLES), remove_doors=door.REMOVE)
+    return made + statements.render(end, schema)
 
 
 def _rights(schema: str, grants: Callable[[str, dict[str, str]], list[str]]) -> str:

@@ -58,7 +58,14 @@ begin
 end
 $fn$;
 
-create or replace trigger job_enqueued
-    after insert on {schema}.job
-    referencing new table as inserted
-    for each statement execute function {schema}.job_enqueued();
+-- Replacing the trigger would wait for every producer. To change it, drop it in a migration.
+do $do$
+begin
+    if not exists (select from pg_catalog.pg_trigger where tgrelid = '{schema}.job'::regclass and tgname = 'job_enqueued') then
+        create trigger job_enqueued
+            after insert on {schema}.job
+            referencing new table as inserted
+            for each statement execute function {schema}.job_enqueued();
+    end if;
+end
+$do$;

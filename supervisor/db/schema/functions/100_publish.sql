@@ -116,9 +116,16 @@ begin
 end
 $fn$;
 
-create or replace trigger outbox_added
-    after insert on {schema}.outbox
-    for each statement execute function {schema}.outbox_added();
+-- Replacing the trigger would wait for every producer. To change it, drop it in a migration.
+do $do$
+begin
+    if not exists (select from pg_catalog.pg_trigger where tgrelid = '{schema}.outbox'::regclass and tgname = 'outbox_added') then
+        create trigger outbox_added
+            after insert on {schema}.outbox
+            for each statement execute function {schema}.outbox_added();
+    end if;
+end
+$do$;
 
 -- set_part: compute an event's part, also for raw inserts. A generated column would do this too, but in PostgreSQL 18 a
 -- key must not contain one if a publication covers the table.
@@ -130,6 +137,13 @@ begin
 end
 $fn$;
 
-create or replace trigger outbox_set_part
-    before insert or update of key on {schema}.outbox
-    for each row execute function {schema}.set_part();
+-- Replacing the trigger would wait for every producer. To change it, drop it in a migration.
+do $do$
+begin
+    if not exists (select from pg_catalog.pg_trigger where tgrelid = '{schema}.outbox'::regclass and tgname = 'outbox_set_part') then
+        create trigger outbox_set_part
+            before insert or update of key on {schema}.outbox
+            for each row execute function {schema}.set_part();
+    end if;
+end
+$do$;

@@ -1,0 +1,94 @@
+"""The door at which calls of the installed release wait for a migration, before they lock a table.
+
+    fit(), commit --> each call takes a shared advisory lock first --> the migration takes it alone (locking.py)
+                  --> REMOVE, with the migration or after its failure --> a call that has waited starts again
+
+Callers lock the tables in different orders, so a migration cannot get them one by one beside transactions that overlap.
+And a call that waits for a table goes on with its old text, which may not fit the new tables.
+
+Always true: a function does the same with its door and without it. So a door does no harm if a migration is killed, and
+the next one removes it. Between migrations there is no door, so it costs nothing.
+
+Elsewhere: calls that have met no door (functions/998_previous.sql).
+"""
+
+from typing import Final
+
+from supervisor.db.schema.rights import FUNCTIONS
+
+KEY: Final = "pg_catalog.hashtextextended('pg-supervisor door ' || {schema_literal}, 0)"
+FITTED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
+"""The domain `door` exists as long as the doors do. Unlike a row, it does not depend on the caller's snapshot."""
+
+_NEVER_WAIT: Final = {"renew"}
+
+# A transaction that holds one of the tables passes, because the migration waits for it. A session learns of changed
+# functions only when it locks a table, so it reads a small one.
+_DOOR: Final = f"""/*<door*/ begin
+    if not pg_catalog.pg_try_advisory_xact_lock_shared({KEY}) then
+        perform pg_catalog.pg_advisory_xact_lock_shared({KEY})
+          where not exists (select from pg_catalog.pg_locks own
+                             where own.pid = pg_catalog.pg_backend_pid() and own.relation = any ('TABLES'));
+    end if;
+    perform from pg_catalog.pg_language limit 0;
+    if not {FITTED} then
+        AGAIN;
+    end if; /*door>*/"""
+
+_FIT: Final = """
+    declare
+        door constant text := replace($door${door}$door$, 'TABLES', ({tables})::oid[]::text);
+        f record;
+    begin
+        create domain {{schema}}.door as boolean;
+        perform set_config('check_function_bodies', 'off', true);
+        for f in
+            select p.oid, p.prosrc, coalesce(substring(p.prosrc from '^[^#]?#variable_conflict [a-z_]+'), '') as head,
+                   case when p.proretset then concat('return query select ', c.columns, ' from ', c.call, ' d; return')
+                        when p.prorettype = 'void'::regtype then concat('perform ', c.call, '; return')
+                        else concat('return ', c.call) end as again
+              from pg_catalog.pg_proc p
+              join pg_catalog.pg_language l on l.oid = p.prolang and l.lanname = 'plpgsql'
+             cross join lateral (
+                   select concat('{{schema}}.', quote_ident(p.proname), '(',
+                                 (select string_agg('$' || n, ', ') from generate_series(1, p.pronargs) n), ')'),
+                          (select coalesce(string_agg('d.' || quote_ident(a.name), ', '), '*')
+                             from unnest(p.proargnames, p.proargmodes) a (name, mode) where a.mode = 't')
+                   ) c (call, columns)
+             where p.pronamespace = {{schema_literal}}::regnamespace and p.proname = any (array{names})
+               and p.provolatile = 'v' and p.prorettype <> 'trigger'::regtype and pg_has_role(p.proowner, 'usage')
+               and coalesce(p.proargmodes::text[] <@ array['i', 't'], true) and rtrim(p.prosrc, chr(10)) ~ 'end$'
+               and strpos(p.prosrc, '#variable_conflict') <= 2
+        loop
+            execute replace(pg_get_functiondef(f.oid), f.prosrc, concat(
+                f.head, replace(door, 'AGAIN', f.again), substr(f.prosrc, length(f.head) + 1),
+                '/*<door*/; end /*door>*/'));
+        end loop;
+    end;
+"""
+
+REMOVE: Final = f"""
+    declare
+        f oid;
+    begin
+        if {FITTED} then
+            for f in select p.oid from pg_catalog.pg_proc p
+                      where p.pronamespace = {{schema_literal}}::regnamespace and strpos(p.prosrc, '/*<door*/') > 0
+            loop
+                execute regexp_replace(pg_get_functiondef(f), '/[*]<door[*]/.*?/[*]door>[*]/', '', 'g');
+            end loop;
+            drop domain {{schema}}.door;
+        end if;
+    end;
+"""
+"""PL/pgSQL that gives each function that still has a door its own text back."""
+
+
+def fit(tables: str) -> str:
+    """PL/pgSQL that gives a door to the functions that roles call. It needs a transaction of its own, and no table.
+
+    Args:
+        tables: An expression for the array of the tables that the migration will lock.
+    """
+    names = [name for name, roles in FUNCTIONS.items() if roles and name not in _NEVER_WAIT]
+    return REMOVE + _FIT.format(door=_DOOR, tables=tables, names=names)

@@ -1,0 +1,161 @@
+"""How a migration gets its locks. `migrate` and its script run the same PL/pgSQL.
+
+    watch until the transactions in the way have ended --> close the door (door.py) --> lock the tables --> migrate
+      ^                                                                                       |
+      '------------- after HOLD_UP_S: give every lock back, and pause ------------------------'
+
+Always true: nobody waits for the migration while it watches, so a long transaction holds up only the migration. It does
+not begin to wait for a table whose holder waits for it. So the server finds a deadlock in the migration first, and does
+not end a producer. A table that was in the way is taken first the next time.
+"""
+
+import re
+from typing import Final
+
+from supervisor.db import statements
+from supervisor.db.schema import door, ownership
+
+HOLD_UP_S: Final = 1.5
+"""For how long one try lets others wait until it has its locks. A transaction that lasts longer is a long one."""
+LOCK_WAIT_S: Final = 0.2
+"""How long the migration waits for a lock that nobody should have."""
+WAITS: Final = "PSM01"
+"""The SQLSTATE of the notice that names a long transaction."""
+
+ONE_AT_A_TIME: Final = "pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
+"""Waits for other migrations of the schema with this name."""
+
+_CHANGES: Final = re.compile(r"(?:alter table|(?:index|concurrently|trigger) \w+\s+on|references) \{schema\}\.(\w+)")
+_SHOWN_BY_VIEW: Final = {"job", "dead_letter", "history"}
+
+# Readers of the view take it before `job`, and most others take `job` first.
+_TABLES: Final = """array(
+            select c.oid::regclass from pg_catalog.pg_class c
+             where c.relnamespace = {{schema_literal}}::regnamespace and c.relkind in ('r', 'p', 'v')
+               and (c.oid in (select o.id from ({foreign}) o where o.movable)
+                    or c.relname in (select t.name from unnest(array{names}, array{versions}) t (name, version)
+                                      where t.version > (select max(m.version) from {{schema}}.migration m)))
+             order by c.relname <> 'jobs', c.relname <> 'job', c.relname)"""
+
+_LOCKS: Final = """(select * from pg_catalog.pg_locks
+                     where pid is distinct from pg_backend_pid() and coalesce(database, here) = here)"""
+
+# An autovacuum has no user. It gives way by itself.
+_WATCH: Final = f"""
+            began := clock_timestamp();
+            watched := null;
+            loop
+                perform pg_stat_clear_snapshot();
+                select array_agg(l.virtualtransaction),
+                       (array_agg(concat(coalesce('pid ' || l.pid, 'a prepared one'), ' (',
+                                         coalesce(nullif(a.application_name, ''), 'no name'), '), open for ',
+                                         extract(epoch from clock_timestamp() - coalesce(a.xact_start, began))::int,
+                                         ' s') order by l.locktype = 'virtualxid', a.xact_start))[1]
+                  into watched, oldest
+                  from {_LOCKS} l left join pg_catalog.pg_stat_activity a using (pid)
+                 where l.granted and (a.usesysid is not null and a.datid = here or l.pid is null)
+                   and (watched is null or l.virtualtransaction = any (watched))
+                   and (l.relation = any (tables)
+                        or l.locktype = 'advisory' and (l.classid::bigint << 32 | l.objid::bigint) = {door.KEY}
+                        -- One that began before there were doors may still call a function without.
+                        or l.locktype = 'virtualxid' and {door.FITTED}
+                           and clock_timestamp() < least(now() + hold_up, give_up_at - hold_up));
+                exit when watched is null;
+                in_the_way := ', the oldest is that of ' || oldest;
+                exit tries when clock_timestamp() > give_up_at;
+                if clock_timestamp() > began + hold_up * 1.1 and named is distinct from split_part(oldest, ' (', 1) then
+                    named := split_part(oldest, ' (', 1);
+                    raise notice using errcode = '{WAITS}',
+                        message = 'waiting for the transaction of ' || oldest || '. Jobs go on meanwhile';
+                end if;
+                perform pg_sleep(0.05);
+            end loop;"""
+
+
+def _wait_at_most(interval: str) -> str:
+    return f"perform set_config('lock_timeout', greatest(1, extract(epoch from {interval}) * 1000)::int::text, true);"
+
+
+_LEFT: Final = "ends_at - clock_timestamp()"
+_IS_VIEW: Final = "(select c.relkind = 'v' from pg_catalog.pg_class c where c.oid = one)"
+_TRY: Final = f"""
+                -- Only a vacuum is in the way of this lock, and nobody else waits behind it.
+                {_wait_at_most("detection * 2")}
+                foreach one in array tables loop
+                    continue when {_IS_VIEW};
+                    execute concat('lock table ', one, ' in share update exclusive mode');
+                end loop;
+                ends_at := clock_timestamp() + hold_up;
+                {_wait_at_most(_LEFT)}
+                perform pg_advisory_xact_lock({door.KEY});
+                -- A check of the gates takes `job` last. Without this lock it is skipped, also where there is no door.
+                {_wait_at_most(_LEFT)}
+                perform pg_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {{schema_literal}}, 0));
+                loop
+                    begin
+                        foreach one in array tables loop
+                            if exists (select from {_LOCKS} l where l.relation = one and l.granted
+                                          and pg_backend_pid() = any (pg_blocking_pids(l.pid))) then
+                                raise lock_not_available;
+                            end if;
+                            longest := case when one in (tables[1], to_regclass('{{schema}}.job')) then detection * 2
+                                            else '{LOCK_WAIT_S} s' end;
+                            {_wait_at_most(f"least(longest, {_LEFT})")}
+                            -- `lock table` would take all tables of a view too.
+                            execute case when {_IS_VIEW} then concat('alter view ', one, ' reset (check_option)')
+                                         else concat('lock table ', one) end;
+                        end loop;
+                        exit locking;
+                    exception when lock_not_available or deadlock_detected then
+                        tables := one || array_remove(tables, one);
+                        if clock_timestamp() > ends_at then
+                            raise;
+                        end if;
+                    end;
+                    perform pg_sleep(0.02 * random());
+                end loop;"""
+
+_TAKE: Final = f"""
+    <<locking>>
+    declare
+        here constant oid := (select d.oid from pg_catalog.pg_database d where d.datname = current_database());
+        hold_up constant interval := '{HOLD_UP_S} s';
+        detection constant interval := current_setting('deadlock_timeout');
+        tables regclass[] := TABLES;
+        one regclass;
+        watched text[];
+        oldest text;
+        named text;
+        in_the_way text;
+        began timestamptz;
+        ends_at timestamptz;
+        longest interval;
+    begin
+        exit locking when cardinality(tables) = 0 and not {door.FITTED};
+        <<tries>>
+        loop{_WATCH}
+            begin{_TRY}
+            exception when lock_not_available or deadlock_detected then
+                exit tries when clock_timestamp() > give_up_at;
+            end;
+            perform pg_sleep(0.5 + random());
+        end loop;
+        raise lock_not_available using message = concat('other transactions held locks that it needs', in_the_way);
+    end;
+    {_wait_at_most(f"interval '{LOCK_WAIT_S} s'")}
+"""
+
+
+def tables() -> str:
+    """An expression for the array of the tables and views that the migration of the installed schema changes."""
+    last_change = {}
+    for name, text in statements.scripts("schema/migrations"):
+        changed = set(_CHANGES.findall(text))
+        for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
+            last_change[table] = int(name.split("_", 1)[0])
+    return _TABLES.format(foreign=ownership.foreign(), names=list(last_change), versions=list(last_change.values()))
+
+
+def take() -> str:
+    """PL/pgSQL that takes the locks, or raises lock_not_available after the time in the variable `give_up_at`."""
+    return _TAKE.replace("TABLES", tables())

@@ -1,0 +1,98 @@
+"""The objects of the queue belong to the owner of its schema, whoever has migrated it.
+
+Else that owner could not migrate again, and `security definer` functions would run with a superuser's rights. If the
+queue was installed by a role that is only a guest in the schema, as in `public`, that role counts as the owner.
+
+Always true: objects that users have made in the schema keep their owners.
+
+Elsewhere: the rights of other roles (carried_rights.py, roles.py).
+"""
+
+import re
+from typing import Final
+
+from supervisor.db import statements
+from supervisor.db.schema.rights import SEQUENCES
+
+REFUSED: Final = "PSM02"
+"""The SQLSTATE with which `refusal` ends a migration."""
+
+_CREATES: Final = re.compile(r"create (?:or replace |unlogged )?(table|view|domain|type|function) \{schema\}\.(\w+)")
+
+_OWNER: Final = """(
+            select case when pg_has_role(c.relowner, n.nspowner, 'usage') and n.nspowner <> 'pg_database_owner'::regrole
+                        then n.nspowner else c.relowner end::regrole
+              from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+             where c.oid = to_regclass('{schema}.migration'))"""
+
+# Indexes, and the sequences of identity columns, follow their tables.
+_FOREIGN: Final = """
+        select o.id, o.what, o.owner::regrole, wanted.owner as wanted,
+               pg_has_role(o.owner, 'usage') and pg_has_role(wanted.owner, 'usage') as movable
+          from (select c.oid, concat('table ', c.oid::regclass), c.relowner, c.relnamespace
+                  from pg_catalog.pg_class c
+                  join pg_catalog.pg_class root on root.oid = coalesce(pg_partition_root(c.oid), c.oid)
+                 where root.relname = any (array{relations})
+                   and not exists (select from pg_catalog.pg_depend d
+                                    where c.relkind = 'S' and d.classid = c.tableoid and d.objid = c.oid
+                                      and d.deptype in ('a', 'i'))
+                 union all
+                select p.oid, concat('function ', p.oid::regprocedure), p.proowner, p.pronamespace
+                  from pg_catalog.pg_proc p where p.proname = any (array{functions}::text[])
+                 union all
+                select t.oid, concat('type ', t.oid::regtype), t.typowner, t.typnamespace
+                  from pg_catalog.pg_type t where t.typname = any (array{types}::text[])
+               ) o (id, what, owner, schema), {owner} wanted (owner)
+         where o.schema = {{schema_literal}}::regnamespace and o.owner <> wanted.owner"""
+
+_HAND_OVER: Final = """
+    declare
+        statement text;
+    begin
+        for statement in select concat('alter ', f.what, ' owner to ', f.wanted) from ({foreign}) f where f.movable
+                          order by 1 loop
+            execute statement;
+        end loop;
+    end;
+"""
+
+_REFUSAL: Final = """
+    declare
+        why constant text := (
+            select concat(count(*), ' objects of schema {{schema}} belong to ', min(f.owner::text), ' and not to ',
+                          min(f.wanted::text), '. Nothing was changed. Migrate once as a superuser, or as a member of ',
+                          'both roles, which hands them over')
+              from ({foreign}) f where not pg_has_role(f.owner, 'usage')
+            having bool_or(starts_with(f.what, 'function')));
+    begin
+        if why is not null then
+            raise exception using errcode = '{refused}', message = why;
+        end if;
+    end;
+"""
+
+
+def foreign() -> str:
+    """The query for the objects of the queue that have another owner, and whether this role can change that."""
+    files = [*statements.scripts("schema/migrations"), *statements.scripts("schema/functions")]
+    made = {found for _, text in files for found in _CREATES.findall(text)}
+
+    def names(*kinds: str) -> list[str]:
+        return sorted(name for kind, name in made if kind in kinds)
+
+    return _FOREIGN.format(
+        relations=["migration", *SEQUENCES, *names("table", "view")],
+        functions=names("function"),
+        types=names("domain", "type"),
+        owner=_OWNER,
+    )
+
+
+def hand_over() -> str:
+    """PL/pgSQL that gives these objects to the owner."""
+    return _HAND_OVER.format(foreign=foreign())
+
+
+def refusal() -> str:
+    """PL/pgSQL that fails with REFUSED if this role cannot replace functions because they have another owner."""
+    return _REFUSAL.format(foreign=foreign(), refused=REFUSED)

@@ -1,0 +1,107 @@
+"""A migration gets through beside an application and the workers of the old release, and fails none of their calls."""
+
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from supervisor.db.schema import migrate as migrating
+from supervisor.db.schema.migrate import known_version, migrate
+from supervisor.db.schema.script import script
+from supervisor.db.statements import render
+from supervisor.errors import DatabaseUnavailable
+from tests.support.service import Service
+from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
+from tests.upgrade import releases
+from tests.upgrade.test_stored import FUNCTIONS
+from tests.upgrade.traffic import ANYTHING, ENQUEUES, Traffic
+
+ROUNDS = int(os.environ.get("TEST_ROUNDS") or (20 if FULL else 1))
+WAYS = [
+    *((release, "command") for release in releases.SCHEMAS),
+    ("0.2.0", "script"),
+    ("0.2.0", "transaction"),
+    ("0.3.0", "transaction"),
+]
+
+
+def upgrade(db, release, way):
+    if way == "command":
+        migrate(db.conninfo)
+    else:
+        with db.connect(autocommit=way == "script") as conn:
+            conn.execute(script("supervisor", releases.SCHEMAS[release]))
+
+
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize("seed", range(ROUNDS))
+@pytest.mark.parametrize(("release", "way"), WAYS)
+def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, release, way, seed):
+    """A script in a transaction has no doors, so its clients only enqueue."""
+    db, old = blank_db, releases.of(release)
+    assert old.command(db, "migrate").returncode == 0
+    with Service(db, root=old.root, handlers="tests.upgrade.plain_handlers", processes=1) as service:
+        service.wait_ready(60)
+        with Traffic(db, ENQUEUES if way == "transaction" else ANYTHING, seed) as traffic:
+            wait_until(lambda: len(traffic.added) > 30, 30, "the clients are at work")
+            began = time.monotonic()
+            upgrade(db, release, way)
+            took_s = time.monotonic() - began
+        print(f"{release} by {way}: took {took_s:.1f} s; the longest call {max(traffic.waits_s):.2f} s")
+        assert traffic.errors == []
+        db.wait_for("select array_agg(id order by id) from supervisor.history", sorted(traffic.added), 60)
+        assert service.stop() == 0
+    assert db.value("select max(version) from supervisor.migration") == known_version()
+    assert [event for event in service.log if event["level"] == "error"] == []
+
+
+@pytest.mark.pg("18")
+@pytest.mark.parametrize("release", releases.SCHEMAS)
+def test_every_call_that_has_waited_at_the_door_is_made_by_the_new_release(blank_db, release):
+    """Old texts list the columns of a table, and call functions that are gone. A session with plans waits elsewhere."""
+    db = blank_db
+    releases.restore(db, release)
+    db.execute(render(f"do $x$ begin {migrating.preparation('supervisor')} end $x$", "supervisor"))
+    calls = [(db.connect(), call) for call in ANYTHING * 2 if "enqueue" in call]
+    expected = [len(conn.execute(call.replace("KEY", "warm")).fetchall()) for conn, call in calls[: len(calls) // 2]]
+
+    with ThreadPoolExecutor(len(calls)) as pool, db.connect(autocommit=False) as migration:
+        migration.execute(script("supervisor", releases.SCHEMAS[release]))
+        begun = [pool.submit(conn.execute, call.replace("KEY", str(n))) for n, (conn, call) in enumerate(calls)]
+        waiting = (
+            "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+        )
+        db.wait_for(waiting, len(calls))
+
+    added = [[one for (one,) in call.result()] for call in begun]
+    assert [db.value("select count(*) from supervisor.job where id = any(%s)", [ids]) for ids in added] == expected * 2
+
+
+@pytest.mark.pg("18")
+@pytest.mark.parametrize("way", ["command", "script"])
+def test_a_migration_that_gives_up_leaves_the_functions_as_they_were(blank_db, way):
+    db = blank_db
+    releases.restore(db, "0.2.0")
+    before = db.rows(FUNCTIONS)
+    conn, dump = db.connect(), db.connect(autocommit=False, application_name="pg_dump")
+    conn.execute("set lock_timeout = '300ms'")
+    dump.execute("select from supervisor.gated")
+    ways = {
+        "command": lambda: migrate(db.conninfo, lock_timeout_s=0.3),
+        "script": lambda: conn.execute(script("supervisor", 29)),
+    }
+
+    with pytest.raises((DatabaseUnavailable, psycopg.errors.LockNotAvailable), match=r"pid \d+ \(pg_dump\)"):
+        ways[way]()
+
+    assert db.rows(FUNCTIONS) == before
+    assert db.value("select to_regtype('supervisor.door')") is None
+
+
+def test_with_nothing_to_do_a_migration_does_not_wait_for_a_dump(db):
+    with db.connect(autocommit=False) as dump:
+        dump.execute("lock supervisor.migration, supervisor.jobs in access share mode")
+        assert migrate(db.conninfo, lock_timeout_s=0).applied == ()
