@@ -20,6 +20,6 @@ of the service (its loop, its logs, its command line) is loaded from here.
 
 import sys as _sys
 
-from supervisor.runtime.namesake import complete as _complete
+from supervisor.patches.namesake import complete as _complete
 
 _complete(_sys.modules[__name__])  # the names are listed in public.py

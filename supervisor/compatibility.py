@@ -47,7 +47,7 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
     "detached_program": Point(
-        "a handler starts a program in a new session", "it outlives the worker", "it needs `outlive` for that"
+        "a handler's program starts a daemon and exits", "that outlives the worker", "it needs `outlive`"
     ),
 }
 

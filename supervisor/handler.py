@@ -3,7 +3,7 @@
 import sys
 
 from supervisor.model.handler import BoundHandler, Handler, Job, handler, registry
-from supervisor.runtime.namesake import is_complete
+from supervisor.patches.namesake import is_complete
 
 __all__ = ["BoundHandler", "Handler", "Job", "handler", "registry"]
 

@@ -6,7 +6,7 @@ start. It only adds a finder, which acts on the import of `supervisor`.
 Always true: nothing is imported at the start that Python has not loaded yet. If supervisord is not on the path and our
 `__init__.py` is there, Python imports the package as it would without this file.
 
-Elsewhere: what is done to the package (supervisor/runtime/namesake.py).
+Elsewhere: what is done to the package (supervisor/patches/namesake.py).
 """
 
 import os
@@ -41,4 +41,6 @@ class _Finder:
         return None
 
 
-sys.meta_path.insert(0, _Finder())
+_off = "".join(one if one.isidentifier() else " " for one in os.environ.get("SUPERVISOR_PATCHES_OFF", "")).split()
+if "namesake" not in _off and "all" not in _off:
+    sys.meta_path.insert(0, _Finder())

@@ -12,7 +12,6 @@ Without `atomic()` Django commits each statement, and so a job is committed at o
 
 from __future__ import annotations
 
-import gc
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -33,6 +32,7 @@ from supervisor.adapters.base import SyncAdapter, drained_alias
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
+from supervisor.patches.django_internals import allow_durable_in, connections_beside
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
@@ -173,9 +173,8 @@ class OtherThreads:
         self._late: set[threading.Thread] | None = None
         connection_created.connect(self._connected, weak=False)
         if len(self._before) > 1:  # these threads may have connected already, and Django does not list them
-            for one in gc.get_objects():
-                if type(one) is type(self._wrapper) and one is not self._wrapper:
-                    self._connected(one)
+            for one in connections_beside(self._wrapper):
+                self._connected(one)
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._forked)
 
@@ -227,7 +226,7 @@ def around_runs(alias: str) -> Iterator[OtherThreads]:
     Blocks in it may ask to be durable, as in Django's own tests.
     """
     block: Any = transaction.atomic(using=alias)
-    block._from_testcase = True
+    allow_durable_in(block)
     connections[alias].ensure_connection()
     others = OtherThreads(alias)
     try:

@@ -6,7 +6,6 @@ Elsewhere: the command (try_job.py).
 from __future__ import annotations
 
 import asyncio
-import bdb
 import concurrent.futures
 import importlib
 import os
@@ -20,6 +19,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from supervisor.inline.foreground import DebuggerQuit, quits_debugger
+from supervisor.patches.debugger_quit import quitting_by
+from supervisor.patches.stacks import in_debugger
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.secrets import mask
@@ -63,7 +64,7 @@ class CtrlC:
     def _interrupt(self, _: int, frame: FrameType | None) -> None:
         if self._ignored:
             return
-        if any(one.f_globals.get("__name__") == "bdb" for one, _ in traceback.walk_stack(frame)):
+        if in_debugger():
             raise KeyboardInterrupt  # at the debugger's prompt it only drops the line
         if self._pressed:
             os.write(2, b"supervisor: interrupted twice; the transaction of the job is rolled back\n")
@@ -91,12 +92,8 @@ def quit_interrupts(current: Callable[[], Run | None]) -> Iterator[None]:
             if (run := current()) is not None:
                 run.stop_reason = "cancel"
 
-    debugger: Any = bdb
-    usual, debugger.BdbQuit = debugger.BdbQuit, _Noted
-    try:
+    with quitting_by(_Noted):
         yield
-    finally:
-        debugger.BdbQuit = usual
     if quits:
         raise quits[0]
 

@@ -73,9 +73,9 @@ def job_stack(
 ) -> JobStack | Coroutine[Any, Any, JobStack | None] | None:
     """Ask where a running job is. The job does not notice it. The role needs the rights of a reader.
 
-    If C code holds the interpreter for a second, the worker is sent SIGURG, and `faulthandler` writes its newest 100
+    If C code holds the interpreter for a second, the worker gets signal 59, and `faulthandler` writes its newest 100
     threads. Tasks that wait cannot be read then, and a thread may be another job's. An application with its own handler
-    for SIGURG keeps it, and gets no stack in this case.
+    for this real-time signal keeps it, and gets no stack in this case.
 
     A read-only connection, such as that of a read-only dashboard, gets stacks only from supervisors that receive
     notifications.

@@ -30,10 +30,10 @@ class SupervisorConfig(AppConfig):
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
         from supervisor.django.checks import check_queue, check_schema
-        from supervisor.django.flushing import extend_flush
         from supervisor.django.nesting import number_blocks
-        from supervisor.django.schema import after_migrate
+        from supervisor.django.schema import after_migrate, empty
         from supervisor.django.surrounding import note_request
+        from supervisor.patches.django_flush import after_flush
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)
@@ -43,4 +43,4 @@ class SupervisorConfig(AppConfig):
         connection_created.connect(number_blocks)
         for connection in connections.all(initialized_only=True):
             number_blocks(connection)
-        extend_flush()
+        after_flush(empty)

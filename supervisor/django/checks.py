@@ -117,10 +117,11 @@ def _check_settings() -> list[CheckMessage]:
 
 
 def _check_tasks() -> list[CheckMessage]:
-    from supervisor.django.discovery import declare_tasks, import_tasks
+    from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
 
     try:
         import_tasks()
+        import_urls()
         declare_tasks()
     except HandlersFailed as error:
         return [Error(str(error), hint=error.traceback_text, id="supervisor.E003")]

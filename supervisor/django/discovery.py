@@ -38,7 +38,7 @@ log = get_logger("handlers")
 
 
 def import_tasks() -> None:
-    """Import the `tasks` module of each installed app, and the URLs with their views. Raises HandlersFailed."""
+    """Import the `tasks` module of each installed app. Raises HandlersFailed."""
     for app in apps.get_app_configs():
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
@@ -49,6 +49,10 @@ def import_tasks() -> None:
             if not _is_installed(app) or not isinstance(error.__cause__, ImportError):
                 raise
             log.warning("tasks.skipped", module=name, reason=str(error.__cause__), did="went on without its tasks")
+
+
+def import_urls() -> None:
+    """Import the URLs with their views, which may define tasks too."""
     if urls := getattr(settings, "ROOT_URLCONF", None):
         try:
             import_module(urls)

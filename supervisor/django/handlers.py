@@ -7,9 +7,12 @@ and makes a handler of each task. Tests that run jobs by `supervisor.testing.dra
 import django
 from django.apps import apps
 
-from supervisor.django.discovery import declare_tasks, import_tasks
+from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
+from supervisor.worker.starting import green_threads
 
 if not apps.ready:
     django.setup()
 import_tasks()
+with green_threads.declined():
+    import_urls()
 declare_tasks()

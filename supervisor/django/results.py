@@ -32,6 +32,7 @@ from supervisor import errors
 from supervisor.django.database import belongs, has_queue, is_one_of_several, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.steps import WAITS
+from supervisor.patches.django_internals import set_return_value
 
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,
@@ -105,7 +106,7 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
         errors=_errors(job),
         worker_ids=workers,
     )
-    object.__setattr__(result, "_return_value", job["value"])
+    set_return_value(result, job["value"])
     return result
 
 

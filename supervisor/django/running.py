@@ -29,6 +29,7 @@ from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
 from supervisor.model.transitions import JobEvent
+from supervisor.patches.django_internals import set_return_value
 
 
 def declare(task: Task[..., Any]) -> Handler[Any]:
@@ -104,7 +105,7 @@ def _decides(job: Job, error: BaseException) -> bool:
 
 
 def _done(result: TaskResult[..., Any], value: Any) -> TaskResult[..., Any]:
-    object.__setattr__(result, "_return_value", value)
+    set_return_value(result, value)
     return _ended(result, TaskResultStatus.SUCCESSFUL)
 
 

@@ -2,7 +2,7 @@
 
     migrate --0001_initial--> the schema, in the version of this release
             --after_migrate-> what a newer release has changed: tables and functions
-    flush   --flushing.py---> no jobs, as the other tables have no rows
+    flush   --empty---------> no jobs, as the other tables have no rows
     migrate supervisor zero -> no schema; refused while the queue still has jobs
 
 Django's migrations have no entry for each version of the schema, because a release may change only functions. So each

@@ -12,7 +12,7 @@ Elsewhere: the statements, and how they differ from the service's (supervisor/db
 from __future__ import annotations
 
 import inspect
-import random
+import secrets
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import nullcontext
 from datetime import timedelta
@@ -198,7 +198,7 @@ class Runs:
         self.adapter = adapter
         self.schema = schema
         self.queue = queue
-        self.session = random.getrandbits(63)
+        self.session = secrets.randbits(63)
         self._release = compatibility.LATEST
         self._steps: OnConnection | None = None
 

@@ -65,8 +65,7 @@ class TransactionEnded(Exception):
 def quits_debugger(error: BaseException | None) -> bool:
     """Whether *error* comes from `quit` at a breakpoint. Since Python 3.14 the debugger calls sys.exit for that."""
     if isinstance(error, SystemExit):
-        *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
-        return frame.f_globals.get("__name__") == "pdb"
+        return traceback.extract_tb(error.__traceback__)[-1].filename.endswith(("/pdb.py", "\\pdb.py"))
     return isinstance(error, BdbQuit | DebuggerQuit)
 
 

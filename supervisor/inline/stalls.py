@@ -10,10 +10,8 @@ Elsewhere: running the job (foreground.py).
 
 from __future__ import annotations
 
-import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -22,6 +20,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter, address_of
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import SupervisorError
+from supervisor.patches.stacks import in_debugger
 from supervisor.runtime.formatting import first_line, length
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ def reported(
         while not over.is_set():
             run = current()
             late = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
-            if run and late and run.key not in told and not _in_debugger():
+            if run and late and run.key not in told and not in_debugger():
                 told.add(run.key)
                 tell(late)
             waits = adapter.run(foreground_sql.lock_waits(pid))
@@ -91,8 +90,3 @@ def _words(wait: LockWait, pid: int) -> str:
         "keeps its locks until the command ends. If the handler waits for that connection, it waits for ever: press "
         "Ctrl-C, and make that write in a job.step_transaction()"
     )
-
-
-def _in_debugger() -> bool:
-    stacks = map(traceback.walk_stack, sys._current_frames().values())
-    return any(frame.f_globals.get("__name__") == "bdb" for stack in stacks for frame, _ in stack)

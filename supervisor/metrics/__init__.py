@@ -27,7 +27,6 @@ from supervisor.metrics.process_files import (
     make_directory,
     remove_directory,
     setup,
-    setup_fork_server,
 )
 
 __all__ = [
@@ -51,6 +50,5 @@ __all__ = [
     "remove_directory",
     "render",
     "setup",
-    "setup_fork_server",
     "totals",
 ]

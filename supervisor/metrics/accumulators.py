@@ -10,12 +10,12 @@ Always true: flushed values count even if the process is killed. Values that are
 Unknown names of kinds and queues stay in memory only until the next flush.
 """
 
-from bisect import bisect_right
 from typing import Any, Final
 
 from prometheus_client import Counter, Histogram
 
 from supervisor.metrics.labels import OTHER, bounded_label
+from supervisor.patches.prometheus import observe_all
 
 Key = tuple[str, ...]
 _BOUNDED: Final = ("queue", "kind")
@@ -85,18 +85,5 @@ class BatchedHistogram:
         """Write the values since the last flush."""
         if self._new:
             for key, values in self._new.items():
-                child = self._children[key]
-                child._sum.inc(sum(values))
-                values.sort()
-                buckets: list[Any] = child._buckets
-                below = 0
-                for place, bound in enumerate(self._bounds):
-                    upto = bisect_right(values, bound, below)
-                    if upto > below:
-                        buckets[place].inc(upto - below)
-                        below = upto
-                    if below == len(values):
-                        break
-                else:
-                    buckets[len(self._bounds)].inc(len(values) - below)
+                observe_all(self._children[key], self._bounds, values)
             self._new.clear()

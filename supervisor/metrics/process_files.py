@@ -28,38 +28,19 @@ import re
 import shutil
 import tempfile
 from pathlib import Path
-from typing import Any, Final
-
-from prometheus_client import values
-from prometheus_client.mmap_dict import MmapedDict
+from typing import Final
 
 from supervisor.errors import SettingsInvalid
+from supervisor.patches import prometheus
 
 PARENT: Final = "parent"
 FORK_SERVER: Final = "forkserver"
 
-_ENV: Final = "PROMETHEUS_MULTIPROC_DIR"
 _WRITER_NAME = re.compile(r"[a-z][a-z0-9]*")
 # Gauges of these modes show the state of a running process. Those of the other modes keep their value when it ends.
 _OF_THE_LIVING = ("all", "liveall", "livemin", "livemax", "livesum", "livemostrecent")
 
 
-class _Writer(str):
-    """The name of a writer. It equals only itself, so that prometheus_client opens its files again after each
-    `setup`."""
-
-    __slots__ = ()
-    __hash__ = str.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
-
-    def __ne__(self, other: object) -> bool:
-        return self is not other
-
-
-_writer: _Writer | None = None
-_value_class: Any = None
 _lock_fds: dict[str, int] = {}
 
 
@@ -108,51 +89,16 @@ def remove_directory(directory: Path) -> None:
         os.close(fd)
 
 
-def setup_fork_server() -> None:
-    """Call `setup` in the fork server, before it imports handlers. The parent's environment names the directory."""
-    if directory := os.environ.get(_ENV):
-        setup(directory, FORK_SERVER)
-
-
 def setup(directory: str | os.PathLike[str], writer: str) -> None:
     """Write all metrics of this process to the files of *writer* in *directory*, including metrics created later.
 
     Only one running process may use this name. Counters continue from the previous process with it; gauges of its
     state start again.
     """
-    global _writer, _value_class
     if not _WRITER_NAME.fullmatch(writer):
         raise ValueError(f"writer {writer!r}: a name is lower case letters and digits")
-    os.environ[_ENV] = os.fspath(directory)
-    values.MmapedDict = MmapedDict  # type: ignore[attr-defined]
     clear_gauges(directory, writer)
-    _writer = _Writer(writer)
-    if _value_class is None:
-        _value_class = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
-        values.ValueClass = _value_class
-        os.register_at_fork(after_in_child=_drop_values)
-
-
-class _Nowhere:
-    """Replaces a mapped file in a process whose values are dropped."""
-
-    def __init__(self, filename: str) -> None:
-        self._values: dict[str, tuple[float, float]] = {}
-
-    def read_value(self, key: str) -> tuple[float, float]:
-        return self._values.get(key, (0.0, 0.0))
-
-    def write_value(self, key: str, value: float, timestamp: float) -> None:
-        self._values[key] = (value, timestamp)
-
-    def close(self) -> None: ...
-
-
-def _drop_values() -> None:
-    """Drop the values of a forked process until it calls `setup`. A worker does so at once, a handler's child never."""
-    global _writer
-    values.MmapedDict = _Nowhere  # type: ignore[attr-defined,assignment]
-    _writer = _Writer(_writer or FORK_SERVER)
+    prometheus.write_as(writer, os.fspath(directory))
 
 
 def clear_gauges(directory: str | os.PathLike[str], writer: str) -> None:

@@ -17,11 +17,12 @@ Always true: a wait is finite and not negative, whatever the attempt.
 from __future__ import annotations
 
 import math
-import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, TypeAlias
+
+from supervisor.runtime.clock import jitter
 
 #: The longest wait between two attempts, in seconds (30 days).
 MAX_DELAY_S: Final = 30 * 86_400.0
@@ -63,7 +64,7 @@ class Backoff:
 
     def varied(self, attempts: int) -> float:
         """Return a wait after *attempts* attempts, with its random part."""
-        return random.uniform(*jitter_range(self.upper(attempts)))
+        return jitter.uniform(*jitter_range(self.upper(attempts)))
 
 
 def jitter_range(seconds: float) -> tuple[float, float]:

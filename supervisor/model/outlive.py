@@ -15,9 +15,9 @@ outlived: Final[ContextVar[str | None]] = ContextVar("supervisor_outlived", defa
 def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
     """Let the programs that are started in this block live longer than *what*.
 
-    Without it, a program ends when its run is stopped, or with its worker. A new session or a `&` in a shell does not
-    change that. Programs of a start hook belong to no run. A container or a systemd unit ends all of its processes when
-    it stops, whatever this says.
+    Without it, a program ends when its run is stopped, or with its worker. On Linux, one that leads a new session
+    (`start_new_session=True`) is let go when its handler ends by itself. Programs of a start hook belong to no run. A
+    container or a systemd unit ends all of its processes when it stops, whatever this says.
 
     Args:
         what: "run": they stay if this run is stopped, and end with the worker. That suits a helper that later jobs use

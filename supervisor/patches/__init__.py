@@ -12,11 +12,15 @@ Always true: importing a patch changes nothing. This module imports only the sta
 Elsewhere: the test that no other code does such things (tests/unit/test_patches.py).
 """
 
+import functools
+import inspect
+import operator
 import os
 import pkgutil
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final
+from types import ModuleType
+from typing import Any, Final
 
 VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
 _OF_ENGINE: Final[tuple[str, ...]] = ()
@@ -33,7 +37,8 @@ class Patch:
 
     def __init__(self, module: str) -> None:
         self.name: Final = module.rpartition(".")[2]
-        self.works: Probe | None = None
+        self.works: Probe = self._in_place
+        self._replaced: list[tuple[object, str, object, object]] = []
 
     @property
     def on(self) -> bool:
@@ -46,6 +51,33 @@ class Patch:
             return False
         applied.append(self)
         return True
+
+    def wrap(self, owner: object, name: str, wrapper: Callable[..., Any]) -> None:
+        """Replace a function of a module or a class. *wrapper* gets that function, and then all of its arguments."""
+        plain = getattr(owner, name)
+
+        @functools.wraps(plain)
+        def wrapped(*arguments: Any, **options: Any) -> Any:
+            return wrapper(plain, *arguments, **options)
+
+        if isinstance(owner, ModuleType):  # so pickle finds it
+            wrapped.__module__, wrapped.__qualname__ = owner.__name__, name
+        setattr(owner, name, wrapped)
+        self._replaced.append((owner, name, plain, wrapped))
+
+    def unwrap(self) -> None:
+        """Put the functions back, except those that another library has wrapped meanwhile."""
+        while self._replaced:
+            owner, name, plain, wrapped = self._replaced.pop()
+            if getattr(owner, name) is wrapped:
+                setattr(owner, name, plain)
+
+    def _in_place(self) -> bool:
+        """The usual probe: each of our functions is still there, perhaps inside the wrapper of another library."""
+        return all(
+            inspect.unwrap(getattr(owner, name), stop=functools.partial(operator.is_, ours)) is ours
+            for owner, name, _, ours in self._replaced
+        )
 
     def probe(self, works: Probe) -> Probe:
         """Declare the function that says whether the patch and what it has changed still work. It may raise."""

@@ -11,25 +11,21 @@ C code that neither raises an error nor starts a program leaves no sign.
 Elsewhere: the refusals (outside_calls.py, file_changes.py).
 """
 
-import inspect
 import os
 import resource
 import stat
 import sys
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from traceback import walk_stack
-from types import FrameType
 from typing import Any, Final
 
+from supervisor.patches import caught_errors
 from supervisor.runtime.platform import this_process
 
 _STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn")
 _FORKS: Final = ("os.fork", "os.forkpty")
 _UNNAMED: Final = "another process"
-_TOOL: Final = 4  # an id of sys.monitoring that is not set aside for debuggers, coverage or profilers
 
 
 class Watch:
@@ -39,13 +35,7 @@ class Watch:
         self._is_refusal = is_refusal
         self.begin()
         sys.addaudithook(self._audited)
-        if (monitoring := getattr(sys, "monitoring", None)) is not None:
-            monitoring.use_tool_id(_TOOL, "pg-supervisor")
-            monitoring.register_callback(_TOOL, monitoring.events.RAISE, lambda _code, _at, error: self._raised(error))
-            monitoring.set_events(_TOOL, monitoring.events.RAISE)
-        else:  # Python 3.11
-            threading.settrace(self._traced)
-            sys.settrace(self._traced)
+        caught_errors.report_to(self._raised)
 
     def begin(self) -> None:
         """Forget the earlier runs."""
@@ -68,24 +58,13 @@ class Watch:
         elif event in _FORKS:
             self._programs.append(_UNNAMED)
 
-    def _traced(self, frame: FrameType, event: str, argument: Any) -> Any:
-        frame.f_trace_lines = False
-        if event == "exception":
-            self._raised(argument[1])
-        return self._traced
-
     def _raised(self, error: BaseException) -> None:
         if self.refusals or isinstance(error, GeneratorExit | StopIteration | LookupError | AttributeError):
             return
         # Not str(error): that may run the user's code.
         text = " ".join(one for one in error.args if type(one) is str)
-        if self._is_refusal(text) and not _importing():
+        if self._is_refusal(text) and not caught_errors.importing():
             self.refusals.append(f"{type(error).__name__}: {' '.join(text.split())[:200]}")
-
-
-def _importing() -> bool:
-    """Whether a module is being imported. Libraries then try what the machine can do, such as a socket for IPv6."""
-    return "_find_and_load" in [frame.f_code.co_name for frame, _ in walk_stack(inspect.currentframe())]
 
 
 def _children() -> tuple[int, set[int]]:

@@ -19,6 +19,7 @@ Elsewhere: what is due when (parent); the times in the tables (db).
 from __future__ import annotations
 
 import math
+import random
 import time
 from collections.abc import Callable
 from typing import Final
@@ -27,6 +28,9 @@ DRIFT: Final = 200e-6  # how fast two quartz clocks may drift apart, in seconds 
 
 monotonic = time.monotonic
 monotonic_ns = time.monotonic_ns
+
+jitter = random.SystemRandom()
+"""For pauses in a process with handlers: the global generator is theirs, and they may have given it a seed."""
 
 
 def to_ns(seconds: float) -> int:

@@ -9,8 +9,9 @@ Elsewhere: what a line contains (log.py).
 from collections.abc import MutableMapping
 from typing import Any, Final
 
+import structlog
+
 from supervisor.runtime.formatting import escaped
-from supervisor.runtime.lean_structlog import structlog
 
 _EVENT_WIDTH: Final = 28
 _OF_SEVERAL_LINES: Final = ("exception", "stack")

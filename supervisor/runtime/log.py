@@ -2,8 +2,8 @@
 
     log.info("job.released", job_id=41, reason="drain")     events in the past tense, facts as fields
 
-    structlog ------------+--> add bound fields --> hide passwords --> line --> writer thread --> stderr
-    standard `logging` ---+
+    the service ----------+--> add bound fields --> hide passwords --> line --> writer thread --> stderr
+    application_log.py ---+
 
 Three functions bind fields that later lines then carry:
 
@@ -29,16 +29,17 @@ import logging
 import multiprocessing.util
 import os
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import Context, ContextVar
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import compress
 from typing import Any, Final, Literal, TextIO
 
+import structlog
+
+from supervisor.runtime.application_log import Sink, adopt_root_logger, adopt_structlog
 from supervisor.runtime.console_line import ConsoleLine
-from supervisor.runtime.lean_structlog import structlog
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
 from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, may_hold_password
@@ -49,7 +50,6 @@ __all__ = [
     "Outage",
     "add_source",
     "adopt_logging",
-    "adopt_uncaught_errors",
     "bind",
     "bind_process",
     "configure",
@@ -72,10 +72,7 @@ FieldSource = Callable[[], Mapping[str, Any]]
 Keep = Callable[[Any, Mapping[str, Any]], None]
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
-_STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {
-    "message",
-    "asctime",
-}  # the attributes of a record that do not come from `extra=`
+_PROCESSORS: Final = [structlog.contextvars.merge_contextvars]
 
 _process: dict[str, Any] = {}
 _bound: ContextVar[tuple[FieldSource, object]] = ContextVar("supervisor_log_fields", default=(dict, None))
@@ -144,17 +141,22 @@ def _bound_fields() -> dict[str, Any]:
 
 def get_logger(name: str) -> Any:
     """A logger whose lines carry `logger=name`; may be called before `configure`."""
-    return structlog.get_logger(name)
+    return _Logger(name)
 
 
 def configure(
-    format: Literal["auto", "short", "console", "json"] = "auto", level: LogLevel = "info", stream: TextIO | None = None
+    format: Literal["auto", "short", "console", "json"] = "auto",
+    level: LogLevel = "info",
+    stream: TextIO | None = None,
+    *,
+    adopt: bool = True,
 ) -> None:
     """Set up the logging of this process; a later call replaces an earlier one.
 
     Args:
         format: auto means short on a terminal (console at the level debug), and json elsewhere.
         stream: A stream with a file descriptor; None means stderr.
+        adopt: False if the application is still to be imported: `logging.basicConfig` yields to any handler.
     """
     global _lines, _renderer, _least
     out = stream or sys.stderr
@@ -170,67 +172,20 @@ def configure(
         _renderer = ConsoleLine(colors=terminal)
     _lines = LogWriter(out.fileno(), notice=_dropped_notice)
     _least = getattr(logging, level.upper())
-    structlog.configure(
-        processors=[
-            structlog.contextvars.merge_contextvars,
-            structlog.processors.add_log_level,
-            lambda logger, _method, event: _render({**event, "logger": logger.name}),
-        ],
-        wrapper_class=structlog.make_filtering_bound_logger(_least),
-        logger_factory=_Sink,
-        cache_logger_on_first_use=False,
-    )
-    adopt_logging()
+    if adopt:
+        adopt_logging()
     # A worker process ends by os._exit, which skips atexit but not this finalizer.
     multiprocessing.util.Finalize(None, flush, exitpriority=100)
 
 
 def adopt_logging() -> None:
-    """Write the records of the standard library's root logger as lines of this log too.
-
-    A project's own handlers for a file or an exporter stay. Handlers that write to stdout or stderr are removed: they
-    would write each line a second time, with its passwords. Call this again after code that may have configured
-    `logging`.
-    """
-    root = logging.getLogger()
-    of_project = [handler for handler in root.handlers if not isinstance(handler, _StandardLibrary)]
-    kept = [handler for handler in of_project if not _writes_to_terminal(handler)]
-    root.handlers[:] = [_StandardLibrary(_least), *kept]
-    root.setLevel(min(_least, root.level) if kept and root.level else _least)
-
-
-def _writes_to_terminal(handler: logging.Handler) -> bool:
-    """Whether *handler* writes to stdout or stderr."""
-    stream = getattr(handler, "stream", None)
-    if isinstance(handler, logging.FileHandler) or stream is None:
-        return False
-    if stream in (sys.stdout, sys.stderr):
-        return True
-    try:
-        return stream.fileno() in (1, 2)
-    except (AttributeError, OSError, ValueError):  # the stream has no descriptor, or it is closed
-        return False
-
-
-def adopt_uncaught_errors() -> None:
-    """Log uncaught errors of threads and finalizers, and warnings, which Python would otherwise print to stderr.
-
-    So each of them is one record, without passwords.
-    """
-    log = get_logger("python")
-
-    def in_thread(args: threading.ExceptHookArgs) -> None:
-        if args.exc_type is not SystemExit:
-            error = (args.exc_type, args.exc_value, args.exc_traceback)
-            log.error("thread.failed", thread=args.thread.name if args.thread else None, exc_info=error)
-
-    def unraisable(args: sys.UnraisableHookArgs) -> None:
-        error = (args.exc_type, args.exc_value, args.exc_traceback)
-        log.error("error.unraisable", where=args.err_msg or repr(args.object), exc_info=error)
-
-    threading.excepthook = in_thread
-    sys.unraisablehook = unraisable
-    logging.captureWarnings(True)
+    """Make lines of what the application logs. Call this again after code that may have configured its logging."""
+    if not structlog.is_configured():
+        structlog.configure(
+            _PROCESSORS, structlog.make_filtering_bound_logger(_least), logger_factory=partial(Sink, _write)
+        )
+    adopt_structlog(_write)
+    adopt_root_logger(_write, _least)
 
 
 def flush(timeout: float = 1.0) -> bool:
@@ -261,42 +216,22 @@ _renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_jso
 atexit.register(flush)
 
 
-class _Sink:
-    """The object that structlog's loggers write their lines to."""
+class _Logger:
+    """A logger of the service. From `configure` on, the application's configuration of structlog does not apply."""
 
-    def __init__(self, name: str = "") -> None:
-        self.name = name
+    def __init__(self, name: str) -> None:
+        self._sink = Sink(_write, name)
 
-    def msg(self, line: str) -> None:
-        if _lines is not None:
-            _lines.put(line)
+    def __getattr__(self, method: str) -> Any:
+        if _lines is None:
+            return getattr(structlog.get_logger(self._sink.name), method)
+        kind: Any = structlog.make_filtering_bound_logger(_least)
+        return getattr(kind(self._sink, _PROCESSORS, {}), method)
 
-    debug = info = warning = warn = error = critical = exception = fatal = log = msg
 
-
-class _StandardLibrary(logging.Handler):
-    def handle(self, record: logging.LogRecord) -> bool:
-        if self.filters:
-            return super().handle(record)
-        self.emit(record)  # it needs no lock
-        return True
-
-    def emit(self, record: logging.LogRecord) -> None:
-        fields: dict[str, Any] = {"event": record.msg, "level": record.levelname.lower(), "logger": record.name}
-        try:
-            fields["event"] = record.getMessage()
-        except Exception as error:  # the caller must not fail over its log line
-            fields |= {"args": record.args, "not_formatted": type(error).__name__}
-        if record.exc_info:
-            fields["exc_info"] = record.exc_info
-        if record.stack_info:
-            fields["stack"] = record.stack_info
-        if not _STANDARD.issuperset(vars(record)):
-            for key, value in vars(record).items():  # the fields of `extra=`
-                if key not in _STANDARD:
-                    fields.setdefault(key, value)
-        if _lines is not None:
-            _lines.put(_render(fields))
+def _write(fields: dict[str, Any]) -> None:
+    if _lines is not None and logging.getLevelNamesMapping().get(fields["level"].upper(), _least) >= _least:
+        _lines.put(_render(fields))
 
 
 def _dropped_notice(lines: int) -> str:

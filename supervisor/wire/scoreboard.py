@@ -157,7 +157,7 @@ class Scoreboard:
 
         Args:
             deadline_ns: When the parent kills this worker if the handler still runs (monotonic); 0 for never.
-            mark: Names its call in a stack (stack_marks.py).
+            mark: Names its call in a stack (patches/stacks.py).
 
         Returns:
             False if the parent has withdrawn this run. Another worker may have the job, so do not call the handler.

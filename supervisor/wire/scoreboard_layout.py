@@ -20,7 +20,7 @@ Layout, little endian, offsets in bytes:
      120  128 bytes  error, UTF-8
      248  8 bytes    reason, ASCII, NUL padded
      256  <qQ        job id, token of the run that the parent has withdrawn (token 0: none); written by the parent
-     272  <Q         the mark of its call (stack_marks.py); the runs of a batch share one
+     272  <Q         the mark of its call (patches/stacks.py); the runs of a batch share one
     and after the last entry:
        0  16 KiB     faulthandler's traceback of a fatal error, NUL padded. It goes to this memory because the
                      log's pipe may be full, and the dying process would have to wait for it

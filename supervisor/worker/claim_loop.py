@@ -16,7 +16,6 @@ Elsewhere: the results that wait (result_writer.py); the lanes and marks of a cl
 """
 
 import asyncio
-import random
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Set
@@ -29,6 +28,7 @@ from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.runtime.clock import jitter
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
@@ -510,7 +510,7 @@ class ClaimLoop:
     async def _pause(self, method: Callable[..., None], event: str, reason: str) -> None:
         self._failures += 1
         least, most = _PAUSE_S
-        pause = min(most, least * 2 ** min(self._failures, 10)) * (0.5 + random.random())
+        pause = min(most, least * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
         metrics().errors.labels("exchange").inc()
         self._repeats.tell(method, event, reason=reason, unstored=self.unstored, retry_in_s=round(pause, 2))
         await asyncio.sleep(pause)

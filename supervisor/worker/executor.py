@@ -40,18 +40,18 @@ from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.wire.stack_marks import MarkedCopies
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.capacity import Capacity
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
-from supervisor.worker.garbage import GarbageThreshold
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.job_services import Offers
-from supervisor.worker.leftovers import context, directory
+from supervisor.worker.leftovers import context
+from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run, RunKey
@@ -118,7 +118,7 @@ class Executor:
         needs: KnownNeeds,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
-        self._garbage = GarbageThreshold()
+        self._directory = Directory()
         self._board = board
         self._counts = counts
         self._handlers = handlers
@@ -150,7 +150,8 @@ class Executor:
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
-        """Let each later job begin with the context variables of the caller."""
+        """Let each later job begin with the context variables and the directory of the caller."""
+        self._directory = Directory()
         self._clean_context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
 
@@ -199,8 +200,8 @@ class Executor:
         """Do the regular work. Called every quarter of a second."""
         self._release_stuck()
         self._capacity.tick()
-        if not self._backlog:
-            self._garbage.allow_for(0)
+        if self.running:
+            self._directory.check(self.running.values())
         self._calls.tick(len(self.running))
 
     def _release_stuck(self) -> None:
@@ -224,7 +225,6 @@ class Executor:
                 read the answer.
         """
         self._limited = limited
-        self._garbage.allow_for(len(jobs))
         if self._has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
@@ -494,11 +494,11 @@ class Executor:
             )
 
     def _returned(self, run: Run) -> None:
-        if directory.moved_by:
-            directory.run_ended(run)
-        if run.programs is not None and all(one.stop_reason is not None for one in run.together or (run,)):
-            self._end_programs(run, run.programs)
-            return
+        if run.programs is not None:
+            if all(one.stop_reason is not None for one in run.together or (run,)):
+                self._end_programs(run, run.programs)
+                return
+            run.programs.detach(run.job.kind)
         self._leave_slot(run)
         run.task = None
         took_s = run.ended - run.started
@@ -508,6 +508,8 @@ class Executor:
         self._capacity.ended(took_s, run.ended)
         if not self.running:
             self._all_ended.set()
+        if not self.running:
+            self._directory.check([run], go_back=True)
         self._sink.returned(run)
         self.fill()
 

@@ -115,21 +115,21 @@ def atomic_blocks() -> list[tuple[Any, Any]]:
 def forget_connections() -> None:
     """In a fork: make Django and SQLAlchemy connect anew. Two processes on one socket get each other's answers."""
     if (found := _connections()) is not None:
+        for database in found.settings.values():
+            database["OPTIONS"].pop("pool", None)  # the pool has the worker's connections
         for wrapper in found.all(initialized_only=True):
             if wrapper.vendor != "sqlite":  # it has no socket, and may be in memory
-                pools = getattr(wrapper, "_connection_pools", {})
-                _inherited.extend([wrapper.connection, *pools.values()])
+                _inherited.append(wrapper.connection)
                 wrapper.connection = None
-                pools.clear()
     if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
-        forked_at = time.time()
 
         def replace(conn: object, record: Any, lent: Any) -> None:
-            if record.starttime < forked_at and "sqlite" not in type(conn).__module__:
+            if "opened_in_fork" not in record.info and "sqlite" not in type(conn).__module__:
                 _inherited.append(conn)
                 record.dbapi_connection = lent.dbapi_connection = None
                 raise sqlalchemy.exc.DisconnectionError("the connection belongs to the worker")
 
+        sqlalchemy.event.listen(sqlalchemy.pool.Pool, "connect", lambda _, new: new.info.update(opened_in_fork=True))
         sqlalchemy.event.listen(sqlalchemy.pool.Pool, "checkout", replace)
 
 

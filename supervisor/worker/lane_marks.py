@@ -39,6 +39,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from supervisor.model.claims import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
+from supervisor.runtime.clock import jitter
 
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
@@ -156,7 +157,7 @@ class LaneMarks:
             for lane, mark in self._published.items():
                 if mark < self._marks[lane]:
                     self._marks[lane] = mark
-            self._restart_at = now + _RESTART_EVERY_S + random.uniform(0, self._restart_spread_s)
+            self._restart_at = now + _RESTART_EVERY_S + jitter.uniform(0, self._restart_spread_s)
         lookback = 0.0
         if self._short or now - self._looked_back_at >= _LOOK_BACK_EVERY_S:
             lookback = LOOKBACK_S

@@ -38,7 +38,7 @@ from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import hooks
 from supervisor.runtime import exit_codes, log
-from supervisor.runtime.clock import remaining
+from supervisor.runtime.clock import jitter, remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.settings import Settings
@@ -67,7 +67,6 @@ from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
-from supervisor.worker.leftovers import green_threads
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
@@ -76,6 +75,7 @@ from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.stack_answers import answer_questions
+from supervisor.worker.starting import green_threads
 from supervisor.worker.starting.probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
 from supervisor.worker.step_limits import StepLimits
@@ -228,6 +228,7 @@ class Worker:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
             self._executor.adopt_context()
+            log.adopt_logging()
         answer_questions(self._questions, self._executor.running)
         await probe_patches()
         ticker = loop.create_task(self._tick(pools))
@@ -283,7 +284,7 @@ class Worker:
             except Exception as error:
                 repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.number)
             try:
-                async with asyncio.timeout(pause * (0.5 + random.random())):
+                async with asyncio.timeout(pause * (0.5 + jitter.random())):
                     await self._draining.wait()
             except TimeoutError:
                 pause = min(pause * 2, 2.0)

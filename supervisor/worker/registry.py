@@ -9,7 +9,6 @@ import traceback
 from collections.abc import Iterable
 
 from supervisor.errors import HandlersFailed
-from supervisor.worker.leftovers import green_threads
 
 
 def import_handlers(modules: Iterable[str]) -> None:
@@ -24,7 +23,5 @@ def import_handlers(modules: Iterable[str]) -> None:
             for found in pkgutil.iter_modules(getattr(module, "__path__", ())):
                 if not found.name.startswith("_"):
                     importlib.import_module(f"{name}.{found.name}")
-            if (patched := green_threads.problem()) is not None:
-                raise RuntimeError(patched)
         except BaseException as error:
             raise HandlersFailed(name, traceback.format_exc()) from error

@@ -95,7 +95,7 @@ class Run:
         self.entry = entry
         """The index of its entry on the scoreboard."""
         self.mark = -1
-        """Names its call in a stack while it runs (wire/stack_marks.py)."""
+        """Names its call in a stack while it runs (patches/stacks.py)."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None

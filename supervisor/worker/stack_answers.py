@@ -4,8 +4,7 @@
     worker -> parent   lines of JSON:  {"thread"} once, if the signal may be sent; {"begun"}; {"number", "stacks"}
                        and what faulthandler writes at the signal
 
-Always true: the thread sleeps until it is asked. The signal is ignored by default, and an application that has a
-handler for it keeps that.
+Always true: the thread sleeps until it is asked. An application that has a handler for the signal keeps that.
 
 Elsewhere: the parent's side (parent/workers/stack_reader.py); reading stacks (stacks.py).
 """
@@ -21,8 +20,9 @@ import time
 from collections.abc import Mapping
 
 from supervisor.model.stacks import to_data
+from supervisor.patches.stacks import DUMP_SIGNAL, patch
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform import has_proc
+from supervisor.runtime.platform import has_proc, this_process
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.stacks import stacks_of
 
@@ -32,9 +32,9 @@ log = get_logger("worker")
 def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
     # Other systems than Linux would give the signal to any thread, and cut a handler's system call short.
-    dumps = has_proc() and signal.getsignal(signal.SIGURG) in (signal.SIG_DFL, signal.SIG_IGN)
+    dumps = has_proc() and patch.on and not this_process.handles(DUMP_SIGNAL)
     if dumps:
-        faulthandler.register(signal.SIGURG, sock.fileno())
+        faulthandler.register(DUMP_SIGNAL, sock.fileno())
     arguments = (sock, running, asyncio.get_running_loop(), dumps)
     try:
         _thread.start_new_thread(_serve, arguments)  # Thread.start would wait until the thread has had a processor
@@ -48,7 +48,7 @@ def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.Abs
 
     try:
         if dumps:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGURG])
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [DUMP_SIGNAL])
             send(thread=threading.get_native_id())
         for line in sock.makefile("rb"):
             send(begun=True)

@@ -15,8 +15,8 @@ from supervisor import Batch, Job, handler
 _taken = threading.Lock()
 _taken.acquire()
 
-if os.environ.get("EXITS_AT_SIGURG"):
-    signal.signal(signal.SIGURG, lambda *_: os._exit(9))
+if os.environ.get("EXITS_AT_SIGNAL"):
+    signal.signal(59, lambda *_: os._exit(9))
 
 
 def reached(note: str) -> None:

@@ -74,12 +74,7 @@ def test_jobs_get_their_own_answers_from_a_pool_that_the_import_opened(db: Datab
     wait_done(db, 300, 60)
     assert notes(db) == {"right": 300, "own": 300}
     [said] = one.events("handlers.not_shared")
-    [line] = said["open"]
-    assert re.match(
-        r"tests\.process\.opening_handlers\.pool \(ConnectionPool, /.*/opening_handlers\.py:\d+\): ", line
-    ), line
-    assert "4 x " in line
-    assert "connection to" in line
+    assert any(re.match(r"4 x \w+ connection to", line) for line in said["open"]), said["open"]
     assert "MiB" in said["costs"]
     wait_until(lambda: one.metric("opening_asked_total") == 300, 10, "metrics made at import count in each worker")
 
@@ -101,11 +96,11 @@ def test_each_thing_that_a_fork_breaks_is_found_and_named(db: Database, start: S
     assert notes(db) == {"right": 3, "own": 3}
     [event] = one.events("handlers.not_shared")
     for said in (
-        r"opening_handlers\.py:\d+ \(beat\): thread beater",
-        r"opening_handlers\.loop \(.*:\d+\): .*event loop \(epoll\)",
-        r"opening_handlers\.book \(Connection.*:\d+\): sqlite database /.*/book",
-        r"opening_handlers\.client \(Client.*:\d+\): TCP connection to 127\.0\.0\.1:\d+",
-        r"opening_handlers\.helper \(Popen.*:\d+\): .*process \d+ \(cat\)",
+        r"thread beater",
+        r"event loop \(epoll\)",
+        r"file /.*/book",
+        r"TCP connection to 127\.0\.0\.1:\d+",
+        r"process \d+ \(cat\)",
     ):
         assert any(re.search(said, line) for line in event["open"]), (said, event["open"])
     assert one.stop() == exit_codes.OK

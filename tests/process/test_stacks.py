@@ -177,11 +177,11 @@ def test_a_job_that_has_to_stop_keeps_its_last_stack_and_is_grouped_by_it(
 
 
 def test_an_application_keeps_its_own_handler_for_the_signal(service: Start, hangs: Hangs) -> None:
-    one = service(handlers=HANDLERS, processes=1, env={"EXITS_AT_SIGURG": "1"})
+    one = service(handlers=HANDLERS, processes=1, env={"EXITS_AT_SIGNAL": "1"})
     hangs.is_at(hangs.add("plain", "lock"), "lock")
     found = hangs.stack(hangs.add("async", "c"))
     assert not found.stacks
-    assert "handler for SIGURG" in (found.note or "")
+    assert "handler for signal 59" in (found.note or "")
     assert not one.events("worker.exited")
     one.kill()
 

@@ -409,3 +409,52 @@ def test_no_text_controls_the_terminal_or_begins_a_line_of_the_console(pipe: Pip
     assert all(line.isprintable() for line in lines), lines
     assert len([line for line in lines if not line.startswith("    ")]) == 2
     assert any(f"name={text!r}" in line for line in lines)
+
+
+class HidingFormatter(logging.Formatter):
+    def format(self, record):
+        return super().format(record).replace("hush", "[gone]")
+
+
+class HidingHandler(logging.StreamHandler):
+    def emit(self, record):
+        self.stream.write(self.format(record).replace("hush", "[gone]") + "\n")
+
+
+@pytest.mark.parametrize("logger", ["", "hiding"])
+@pytest.mark.parametrize("output", ["stderr", "file"])
+@pytest.mark.parametrize("way", ["filter", "formatter"])
+def test_what_a_handler_of_the_application_hides_stays_hidden(pipe, tmp_path, monkeypatch, logger, output, way):
+    own = logging.StreamHandler() if output == "stderr" else logging.FileHandler(tmp_path / "log")
+    if way == "filter":
+        own.addFilter(lambda record: vars(record).update(args=("[gone]",)) or True)
+    else:
+        own.setFormatter(HidingFormatter())
+    monkeypatch.setattr(logging.getLogger(logger), "handlers", [own])
+    log.configure("json", stream=pipe.stream)
+    log.adopt_logging()
+    logging.getLogger("hiding.cards").warning("pin %s", "hush")
+    own.close()
+    assert [record["event"] for record in pipe.records()] == ["pin [gone]"]
+
+
+def test_a_class_of_handler_hides_in_tracebacks_too(pipe):
+    logging.getLogger().handlers[:] = [HidingHandler()]
+    log.configure("json", stream=pipe.stream)
+    logging.getLogger("shop").error("failed", exc_info=ValueError("hush"), extra={"pin": "hush"})
+    text = pipe.text()
+    assert ("ValueError: [gone]" in text, "hush" in text) == (True, False)
+
+
+@pytest.mark.parametrize(("of_root", "of_handler"), [("WARNING", "NOTSET"), ("DEBUG", "WARNING")])
+def test_levels_of_the_application_apply_to_its_own_lines_only(pipe, of_root, of_handler):
+    logging.getLogger().handlers.clear()
+    logging.basicConfig(level=of_root)
+    logging.getLogger().handlers[0].setLevel(of_handler)
+    structlog.reset_defaults()
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
+    log.configure("json", stream=pipe.stream)
+    for logger in (logging.getLogger("shop"), structlog.get_logger(), log.get_logger("worker")):
+        logger.info("quiet")
+        logger.warning("loud")
+    assert [record["event"] for record in pipe.records()] == ["loud", "loud", "quiet", "loud"]

@@ -322,7 +322,8 @@ def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> 
     (directory / "numbers").mkdir()
     (directory / "shop_preload.py").write_text(
         "from supervisor import metrics\n"
-        "metrics.setup_fork_server()\n"
+        "import os\n"
+        "metrics.setup(os.environ['PROMETHEUS_MULTIPROC_DIR'], metrics.FORK_SERVER)\n"
         "import prometheus_client\n"
         "MAILS = prometheus_client.Counter('shop_mails', 'x')\n"
         "def work(directory, writer):\n"

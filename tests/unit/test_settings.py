@@ -196,7 +196,7 @@ LISTS = {  # each setting that is a list, and items for it
     "handlers": ("a", "b.c"),
     "dashboard_allowed_hosts": ("a.example", "b.example"),
     "consume": ("a=k", "b=l"),
-    "patches_off": ("all", "all"),
+    "patches_off": ("seeds", "programs"),
     "direct_hosts": ("a.example", "b.example:6432"),
 }
 

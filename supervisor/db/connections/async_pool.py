@@ -14,7 +14,6 @@ Elsewhere: the limits of both pools, and what a loan is (handler_pools.py).
 import asyncio
 import contextvars
 import logging
-import random
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from typing import Any, Final, TypeAlias
 from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections.lent_connection import AsyncLentConnection
+from supervisor.runtime.clock import jitter
 
 NAME: Final = "handlers"
 MAX_IDLE_S: Final = 60.0
@@ -120,7 +120,7 @@ class AsyncPool:
                 _log.warning("error connecting in %r: %s", NAME, str(error) or type(error).__name__)
                 await asyncio.sleep(AGAIN_S)
             else:
-                self._ends_at[conn] = time.monotonic() + _MAX_AGE_S * random.uniform(0.95, 1.0)
+                self._ends_at[conn] = time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
                 conn.is_wanted = lambda: bool(self._takers)
                 self._pass_on(conn)
 

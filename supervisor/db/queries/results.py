@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-import random
 import secrets
 import time
 from abc import ABC, abstractmethod
@@ -45,6 +44,7 @@ from supervisor.errors import (
     SchemaMissing,
     SupervisorError,
 )
+from supervisor.runtime.clock import jitter
 from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class _Pace:
         if look.busy:
             pause, self._busy_s = self._busy_s, min(_BUSY_S[1], self._busy_s * 2)
         else:
-            pause = random.uniform(*_AGAIN_S)
+            pause = jitter.uniform(*_AGAIN_S)
         return min(left, pause)
 
 
@@ -266,7 +266,7 @@ class Listening(ABC):
                 self._trouble = first_line(error)
             pause = _PAUSES_S[min(failures, len(_PAUSES_S) - 1)]
             failures += 1
-            await asyncio.sleep(pause * random.uniform(0.5, 1.5))
+            await asyncio.sleep(pause * jitter.uniform(0.5, 1.5))
 
     async def _listen(self, conn: AsyncConnection, pause: float) -> None:
         """Wait until a notification arrives or a job is added, but at most *pause* seconds."""
@@ -332,7 +332,7 @@ class Hub(Listening):
 
     async def _serve(self, conn: AsyncConnection) -> None:
         self._wanted = set(self._waiting)
-        again_at = time.monotonic() + random.uniform(*_AGAIN_S)
+        again_at = time.monotonic() + jitter.uniform(*_AGAIN_S)
         busy_s = _BUSY_S[0]
         polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
@@ -366,7 +366,7 @@ class Hub(Listening):
             self._wanted |= busy | due
             if time.monotonic() >= again_at:
                 self._wanted |= set(self._waiting)
-                again_at = time.monotonic() + random.uniform(*_AGAIN_S)
+                again_at = time.monotonic() + jitter.uniform(*_AGAIN_S)
 
     def _learn(self, look: JobSeen) -> bool:
         """Pass what a query has found to the callers that wait for the job. Return whether the job has ended."""

@@ -16,18 +16,18 @@ import asyncio
 import dis
 import gc
 import inspect
-import sys
 import threading
 import traceback
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property, lru_cache
 from itertools import pairwise, takewhile
-from types import AsyncGeneratorType, CodeType, FrameType, FunctionType, MethodType
+from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
 from supervisor.durable.branches.tree import Branch, Tree, lineages_of
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.patches.stacks import awaited_chain, coroutine_frames, current_frames, frame_of
 
 TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
 _LOCKS: Final = "supervisor.durable.inferred.locks"
@@ -47,8 +47,6 @@ _AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
 """Modules that await a bare future only if another task of theirs completes it."""
 _IN_THREAD: Final = "run_sync_in_worker_thread"
 _TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
-
-_no_collection: Final = threading.RLock()
 
 
 class BranchStates:
@@ -202,7 +200,7 @@ class BranchStates:
     @cached_property
     def _held(self) -> set[int]:
         """The ids of the objects in whose `async with` block a branch is, or that one in a call may `release`."""
-        found = [one for branch in self._all for link in _chain(branch.coroutine) for one in _entered(link)]
+        found = [one for branch in self._all for link in awaited_chain(branch.coroutine) for one in _entered(link)]
         frames = (frame for branch in self._all if branch.call is not None for frame in self._stack(branch))
         found += [one for frame in frames if "release" in frame.f_code.co_names for one in frame.f_locals.values()]
         return {id(getattr(one, "_lock", None) if type(one) is asyncio.Condition else one) for one in found}
@@ -238,30 +236,9 @@ class BranchStates:
         return Counter(one.pool for one in self._all if one.thread is not None)
 
 
-def current_frames() -> dict[int, FrameType]:
-    """The innermost frame of each thread.
-
-    Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
-    thread run that starts or ends, both wait for ever.
-    """
-    with _no_collection:
-        collects = gc.isenabled()
-        gc.disable()
-        try:
-            return sys._current_frames()
-        finally:
-            if collects:
-                gc.enable()
-
-
-def coroutine_frames(coroutine: Any) -> list[FrameType]:
-    """The frames of the suspended *coroutine* and of those that it awaits, the innermost last."""
-    return [frame for link in _chain(coroutine) if (frame := _frame(link)) is not None]
-
-
 def awaits_thread(coroutine: Any) -> bool:
     """Whether the suspended *coroutine* waits for a thread of anyio."""
-    return any((frame := _frame(link)) and frame.f_code.co_name == _IN_THREAD for link in _chain(coroutine))
+    return any((frame := frame_of(link)) and frame.f_code.co_name == _IN_THREAD for link in awaited_chain(coroutine))
 
 
 def _is_meeting(frame: FrameType) -> bool:
@@ -288,30 +265,13 @@ def _lock_calls(code: CodeType) -> frozenset[int]:
 
 def _entered(link: Any) -> Iterator[Any]:
     """The objects in whose `async with` block the coroutine *link* is. Their `__aexit__` is on its stack."""
-    if (frame := _frame(link)) is None:
+    if (frame := frame_of(link)) is None:
         return
     found = [
         one.__self__ if type(one) is MethodType else after  # since Python 3.14, the object follows the function
         for one, after in pairwise([*gc.get_referents(link), *gc.get_referents(frame), None])
         if type(one) in (MethodType, FunctionType) and getattr(one, "__name__", "") == "__aexit__"
     ]
-    inner = _frame(getattr(link, "cr_await", None))
+    inner = frame_of(getattr(link, "cr_await", None))
     entering = inner.f_locals.get("self") if inner is not None and inner.f_code.co_name == "__aenter__" else None
     yield from (one for one in found if one is not entering)
-
-
-def _chain(link: Any) -> Iterator[Any]:
-    """A suspended coroutine, the one that it awaits, and so on."""
-    while link is not None:
-        if type(link).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
-            link = next((one for one in gc.get_referents(link) if _frame(one) is not None), None)
-            continue
-        yield link
-        if isinstance(link, AsyncGeneratorType):
-            link = link.ag_await
-        else:
-            link = getattr(link, "cr_await", None) or getattr(link, "gi_yieldfrom", None)
-
-
-def _frame(link: Any) -> FrameType | None:
-    return getattr(link, "cr_frame", None) or getattr(link, "ag_frame", None) or getattr(link, "gi_frame", None)

@@ -31,7 +31,7 @@ _MOST: Final = 100
 _HELD: Final = "C code holds the interpreter of its worker, so only threads can be read, and no task that waits."
 _SILENT: Final = (
     "Its worker does not answer: the process is stopped or gets no processor time, or C code holds its interpreter and "
-    "the application has a handler for SIGURG, or the system is not Linux."
+    "the application has a handler for signal 59, or the system is not Linux. Or the patch `stacks` is off."
 )
 
 

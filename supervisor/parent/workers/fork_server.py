@@ -22,15 +22,14 @@ on which a fork is not safe (spare.py).
 import contextlib
 import json
 import multiprocessing
-import multiprocessing.process
 import os
 import signal
-from multiprocessing import forkserver
 from pathlib import Path
 from typing import Any
 
 from supervisor import metrics
 from supervisor.parent.workers.spawning import Spawned, Spawner, start
+from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
 from supervisor.worker.main import WorkerConfig
@@ -86,7 +85,7 @@ class ForkServer(Spawner):
     @property
     def pid(self) -> int | None:
         """The fork server's pid, or None if there is no fork server."""
-        return getattr(forkserver._forkserver, "_forkserver_pid", None)
+        return fork_server_pid()
 
     def end(self) -> None:
         """End the fork server, if there is one. It is a child of this process, so no other process can have its pid."""

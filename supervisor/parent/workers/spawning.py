@@ -10,19 +10,17 @@ import abc
 import asyncio
 import contextlib
 import json
-import multiprocessing
-import multiprocessing.process
 import os
 import signal
 import socket
 import sys
-import types
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.process import BaseProcess
 from typing import Any, ClassVar, Final
 
 from supervisor import patches
+from supervisor.patches import worker_processes
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
 from supervisor.runtime.platform.packets import open_pair
@@ -206,12 +204,8 @@ def start(
     ours, theirs = open_pair()
     asking, asked = socket.socketpair()
     try:
-        with _no_main_module():
-            process = make(theirs, board, asked)
-            process.start()
-        # `Spawned` watches for the end of the process. If it stayed registered, multiprocessing would take its exit
-        # code at the next start, in this thread.
-        multiprocessing.process._children.discard(process)  # type: ignore[attr-defined]
+        process = make(theirs, board, asked)
+        worker_processes.start(process)
         pid = process.pid
         assert pid is not None
         handle = ProcessHandle(pid, process.is_alive if child else None)
@@ -234,20 +228,3 @@ def _discard(forked: asyncio.Future[Spawned]) -> None:
         spawned.signal(signal.SIGKILL)
         spawned.sock.close()
         spawned.close()
-
-
-@contextlib.contextmanager
-def _no_main_module() -> Iterator[None]:
-    """Hide this process's main module while multiprocessing prepares the start of a worker.
-
-    Otherwise multiprocessing would import it again in every worker, to make its functions known there. It is the
-    command line with all its imports. The worker needs none of it, since its target is in a normal module.
-    """
-    main = sys.modules["__main__"]
-    blank = types.ModuleType("__main__")
-    blank.__spec__ = None
-    sys.modules["__main__"] = blank
-    try:
-        yield
-    finally:
-        sys.modules["__main__"] = main

@@ -8,7 +8,7 @@
 Always true: the signal is the last resort, because faulthandler reads frames without a lock. It goes to the
 thread that answers, so it interrupts no system call of a job. Every wait has a limit.
 
-Elsewhere: the worker's side and the lines (worker/stack_answers.py); the marks (wire/stack_marks.py).
+Elsewhere: the worker's side and the lines (worker/stack_answers.py); the marks (patches/stacks.py).
 """
 
 import asyncio
@@ -16,16 +16,15 @@ import contextlib
 import itertools
 import json
 import re
-import signal
 import socket
 import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from supervisor.model.stacks import Position, Stack, from_data, gathered
+from supervisor.patches.stacks import DUMP_SIGNAL, mark_of
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Scoreboard, ScoreboardEntry
-from supervisor.wire.stack_marks import mark_of
 
 _STEP_S: Final = 0.005
 _DUMP_S: Final = 0.5
@@ -96,7 +95,7 @@ class StackReader:
                     if self._thread is None:
                         return None
                     self._dump, self._dump_asked_at, self._dump_whole = [], now, False
-                    self._send_signal(signal.SIGURG, self._thread)
+                    self._send_signal(DUMP_SIGNAL, self._thread)
                 await asyncio.sleep(_STEP_S)
             return None
         finally:

@@ -36,11 +36,11 @@ class LimitMarks:
 
         return resource.getrlimit(LIMIT)[0]
 
-    def take(self, mark: int) -> None:
-        """Let this process have *mark*, and so all that it starts from now on."""
+    def take(self, mark: int, pid: int = 0) -> None:
+        """Let this process, or *pid*, have *mark*, and so all that it starts from now on."""
         import resource
 
-        resource.setrlimit(LIMIT, (mark, resource.getrlimit(LIMIT)[1]))
+        resource.prlimit(pid, LIMIT, (mark, resource.getrlimit(LIMIT)[1]))
 
     def note(self, pid: int, mark: int) -> None:
         """Do nothing: the program has inherited its mark."""

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import sys
 from pathlib import Path
 from typing import Final
@@ -34,6 +35,14 @@ def pid_namespace() -> int:
         return os.stat("/proc/self/ns/pid").st_ino
     except OSError:
         return 0
+
+
+def handles(number: int) -> bool:
+    """Whether this signal has a handler. Without /proc, one that was installed from C is not seen."""
+    if not has_proc():
+        return signal.getsignal(number) not in (signal.SIG_DFL, signal.SIG_IGN)
+    caught = Path("/proc/self/status").read_bytes().partition(b"\nSigCgt:")[2].split()[0]
+    return bool(int(caught, 16) >> number - 1 & 1)
 
 
 # ---- descriptors
@@ -82,11 +91,6 @@ def flags_of(fd: int) -> int:
 def is_of_a_process(path: Path) -> bool:
     """Whether a resolved path names a descriptor or a fact of a process, and no file. /dev/stderr leads to one."""
     return path.is_relative_to("/proc") or path.is_relative_to("/dev/fd")
-
-
-def hold_directory() -> int:
-    """Return a descriptor of the working directory, for `os.fchdir`. Linux needs no right to read it."""
-    return os.open(".", getattr(os, "O_PATH", os.O_RDONLY))
 
 
 def mapped_files() -> frozenset[str]:

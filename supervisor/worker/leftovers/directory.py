@@ -1,54 +1,41 @@
-"""Names a job that changes the working directory, and changes it back when that job has ended.
+"""All jobs of a worker have one working directory. This warns if it changes, and goes back when no job is running."""
 
-All jobs of a worker have one directory. Without this, every later job would read and write its files in another place.
-
-Always true: when no run that has changed the directory is left, the worker is where it was before the first of them.
-"""
-
-from __future__ import annotations
-
-import functools
 import os
-import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Collection
 
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.platform.this_process import hold_directory
-from supervisor.worker.leftovers import forks
-from supervisor.worker.leftovers.programs import running
-
-if TYPE_CHECKING:
-    from supervisor.worker.run import Run
+from supervisor.worker.run import Run
 
 log = get_logger("worker")
 
-moved_by: Final[set[Run]] = set()
-"""The runs that have changed the directory and have not ended."""
-_home: int | None = None
-_turn: Final = threading.RLock()
-_repeats: Final[dict[str, LogThrottle]] = {}
-_fchdir: Final = os.fchdir
 
+class Directory:
+    """The directory in which the worker is when this is made."""
 
-def wrap_changes() -> None:
-    """Wrap the functions that change the directory. Call it before the handlers are imported."""
-    os.chdir, os.fchdir = _noting(os.chdir), _noting(os.fchdir)
-    os.supports_fd.add(os.chdir)
+    def __init__(self) -> None:
+        self._home = self._seen = _current()
+        self._repeats = LogThrottle(60.0)
 
-
-def run_ended(run: Run) -> None:
-    """Go back, if *run* was the last one that needed another directory."""
-    global _home
-    with _turn:
-        moved_by.discard(run)
-        if not moved_by and _home is not None:
-            home, _home = _home, None
+    def check(self, runs: Collection[Run], *, go_back: bool = False) -> None:
+        """Name *runs* if the directory has changed since the last check."""
+        before, self._seen = self._seen, _current()
+        if self._seen not in (before, self._home):
+            named = [run.log_fields() for run in runs]
+            self._repeats.tell(
+                log.warning,
+                "job.changed_directory",
+                **(named[0] if len(named) == 1 else {"job_ids": [run.job.id for run in runs]}),
+                directory=self._seen,
+                reason="all jobs of a worker have one working directory, so this moves the others too",
+                did="changes it back when no job is running",
+                remedy="use absolute paths, and start programs with cwd=",
+            )
+        if go_back and self._seen != self._home:
             try:
-                _fchdir(home)
-                os.close(home)
+                os.chdir(self._home)
+                self._seen = self._home
             except OSError as error:
-                log.error("directory.not_restored", **run.log_fields(), reason=repr(error))
+                self._repeats.tell(log.error, "directory.not_restored", reason=repr(error))
 
 
 def _current() -> str:
@@ -56,31 +43,3 @@ def _current() -> str:
         return os.getcwd()
     except OSError as error:  # it was removed meanwhile
         return f"unknown ({error.strerror})"
-
-
-def _noting(change: Callable[..., None]) -> Any:
-    @functools.wraps(change)
-    def noting(*arguments: Any, **options: Any) -> None:
-        global _home
-        run = None if forks.inside else running()
-        if run is None:
-            return change(*arguments, **options)
-        with _turn:
-            if _home is None:
-                _home = hold_directory()
-            first = run not in moved_by
-            moved_by.add(run)
-            change(*arguments, **options)
-        if first:
-            _repeats.setdefault(run.job.kind, LogThrottle(60.0)).tell(
-                log.warning,
-                "job.changed_directory",
-                **run.log_fields(),
-                directory=_current(),
-                reason="all jobs of a worker have one working directory, so this moves the others too",
-                did="changes it back when this job has ended",
-                remedy="use absolute paths, and start programs with cwd=",
-            )
-        return None
-
-    return noting

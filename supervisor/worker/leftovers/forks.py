@@ -1,6 +1,6 @@
 """Makes a fork of a worker an ordinary process. Handlers fork through `multiprocessing`, or with `os.fork`.
 
-    signals      have their usual effect again, and the worker does not hear of them
+    signals      of the worker have their usual effect again, and the worker does not hear of them
     descriptors  of the worker lead to /dev/null: its channel, connections, lifeline and event loop
     scoreboard   is unmapped
     connections  of Django and SQLAlchemy are forgotten, so that the fork opens its own
@@ -49,6 +49,17 @@ def keep_from_forks(fds: Iterable[int]) -> None:
         os.set_inheritable(fd, False)
 
 
+def ignore_signals() -> None:
+    """Survive signals to the process group, such as Ctrl-C. The application keeps all but SIGINT and SIGTERM."""
+    for number in _SIGNALS:
+        if number == signal.SIGINT or (number != signal.SIGTERM and not this_process.handles(number)):
+            signal.signal(number, _ignore)
+
+
+def _ignore(*_: object) -> None:
+    """Programs would inherit SIG_IGN."""
+
+
 def prepare(board: Scoreboard) -> None:
     """Clean every later fork of this worker."""
     for fd, status in _open(descriptors()):
@@ -95,7 +106,8 @@ def _clean(board: Scoreboard) -> None:
         inside = True
         signal.set_wakeup_fd(-1)
         for number in _SIGNALS:
-            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+            if number in (signal.SIGINT, signal.SIGTERM) or signal.getsignal(number) is _ignore:
+                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         faulthandler.disable()
         log.copy_to(None)
         board.close()

@@ -4,96 +4,78 @@
     the run is stopped     --> SIGTERM, and SIGKILL a moment later; the run ends only when they are gone
     the worker ends        --> the same for all marks of the worker; after a death, the parent kills them
 
-A program inherits its mark, so the worker takes the mark itself for the moment of the start. A fork sets its own.
 What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
 pool does not survive their death.
 
-The mark is a limit of the process, so a program that resets its limits is missed, as is one that may not be signalled.
-
-Where marks are not inherited (runtime/platform/marks.py), a program gets a session of its own and is noted after its
-start. What a library starts from C has no mark there.
-
-Always true: a call that waits for a program raises CancelledError if the program is ended for its run. So a handler
-that ignores exit codes does not go on with half of the work.
-
-Elsewhere: programs that are meant to stay (model/outlive.py); the end of such a run (worker/run.py).
+Elsewhere: how a program gets its mark (patches/programs.py); programs that are meant to stay (model/outlive.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import itertools
-import multiprocessing.util
-import operator
 import os
 import signal
-import subprocess
-import sys
 import threading
 import time
-import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
+from supervisor import compatibility
 from supervisor.model.outlive import outlived
+from supervisor.patches import programs as starts
 from supervisor.runtime import log
-from supervisor.runtime.platform.marks import way
+from supervisor.runtime.platform.marks import LimitMarks
 from supervisor.wire import program_marks
-
-if TYPE_CHECKING:
-    from supervisor.worker.run import Run
 
 GRACE_S: Final = 1.0
 """From SIGTERM to SIGKILL."""
 SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
 _LOOK_EVERY_S: Final = 0.05
-_NEW_SESSION, _PROCESS_GROUP, _PREEXEC_FN = 15, 16, 21  # among the arguments of subprocess._fork_exec
-_POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
-_HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
 
 logger = log.get_logger("worker")
 
 
-class _Marks:
-    """The marks of this process: its own, and those that it gives to programs."""
+class Run(Protocol):
+    """What this module needs of a run."""
+
+    programs: Programs | None
+    finished: bool
+
+    @property
+    def stop_reason(self) -> str | None: ...
+    @property
+    def outcome(self) -> object: ...
+    @property
+    def together(self) -> Sequence[Run] | None: ...
+    def log_fields(self) -> dict[str, Any]: ...
+
+
+class _Marks(starts.Marks):
+    """The marks of this worker: the first is its own, and the others are for its runs."""
 
     def __init__(self, marks: range) -> None:
+        super().__init__(marks[0])
         self.all = marks
-        self.own = marks[0]
-        self.way = way()
-        self.none = self.way.unmarked()
-        self.in_fork = False
-        self.turn = threading.RLock()
-        """Held while this process has the mark of a program. No hook of a fork may wait for it."""
         self._noting = threading.Lock()
         self._runs = itertools.count()
 
-    def note(self, pid: int, mark: int) -> None:
-        """Give *mark* to a program that has started. A failure must not hide it from the code that waits for it."""
-        try:
-            self.way.note(pid, mark)
-        except OSError as error:
-            logger.warning(
-                "programs.not_followed",
-                reason=f"program {pid} cannot be noted: {error}",
-                did="leaves it running when its run or worker ends",
-                remedy="see that SUPERVISOR_RUN_DIR is writable, and that descriptors are left",
-            )
+    def was_ended(self, pid: int) -> bool:
+        run = _running()
+        return run is not None and run.programs is not None and pid in run.programs.ended and not run.finished
 
     def for_run(self) -> int:
         return self.all[1 + next(self._runs) % (len(self.all) - 1)]
 
     def for_program(self) -> int:
-        """The mark of a program that the caller starts."""
         stays = outlived.get()
         if stays == "worker":
             return self.none
-        run = running()
-        if stays or run is None or self.in_fork or _for_all_jobs():
+        run = _running()
+        if stays or run is None or self.in_fork or starts.for_all_jobs():
             return self.own
         with self._noting:
             run.programs = run.programs or Programs(self.for_run)
@@ -102,7 +84,6 @@ class _Marks:
 
 _marks: _Marks | None = None
 _loop: asyncio.AbstractEventLoop | None = None
-_forking: Final = threading.local()
 
 
 class Programs:
@@ -127,6 +108,17 @@ class Programs:
             self._endings.append(asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop))
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
+    def detach(self, kind: str) -> None:
+        """Let go of each program that leads a session of its own, with that session: the handler has left a daemon."""
+        if _marks is None or not isinstance(_marks.way, LimitMarks):  # elsewhere every program leads one
+            return
+        pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                session = os.getsid(pid)
+                if session in pids or (session != os.getsid(0) and compatibility.keeps("detached_program", kind)):
+                    _marks.way.take(_marks.none, pid)
+
     async def gone(self, run: Run) -> None:
         """End the rest, because the handler has returned. Returns when all have ended."""
         self.end(run)
@@ -135,26 +127,10 @@ class Programs:
             program_marks.kill(range(mark, mark + 1))
 
 
-def running() -> Run | None:
+def _running() -> Run | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("Run | None", log.owner())
     return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None
-
-
-def wrap_starts() -> None:
-    """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
-    popen: Any = subprocess.Popen
-    # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
-    vars(subprocess)["_fork_exec"] = _marking(vars(subprocess)["_fork_exec"], _fork_exec_apart)
-    popen.wait, popen.communicate = _waiting(popen.wait), _waiting(popen.communicate)
-    os.posix_spawn, os.posix_spawnp = _marking(os.posix_spawn, _spawn_apart), _marking(os.posix_spawnp, _spawn_apart)
-    os.system = functools.wraps(os.system)(functools.partial(_system, os.system))
-    if way().inherited:
-        multiprocessing.util.spawnv_passfds = _marking(multiprocessing.util.spawnv_passfds)
-    else:  # that function cannot begin a session, but the one that it calls can
-        below = vars(sys.modules["_posixsubprocess"])
-        below["fork_exec"] = _marking(below["fork_exec"], _fork_exec_apart)
-    os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
 
 
 def follow(marks: range) -> None:
@@ -162,7 +138,7 @@ def follow(marks: range) -> None:
     global _marks
     found = _Marks(marks)
     try:
-        found.way.take(found.own)
+        starts.give(found)
     except (OSError, ValueError) as error:
         logger.warning(
             "programs.not_followed",
@@ -178,8 +154,7 @@ def use_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Let *loop* wait for the programs of stopped runs."""
     global _loop
     _loop = loop
-    if not way().inherited:  # uvloop starts programs from C, and on macOS without the hooks of a fork
-        vars(loop).update({name: _noting(getattr(loop, name)) for name in ("subprocess_exec", "subprocess_shell")})
+    starts.wrap_loop(loop)
 
 
 def end_all(grace_s: float) -> None:
@@ -205,96 +180,3 @@ def _waits(marks: range, grace_s: float) -> Iterator[None]:
             program_marks.kill(marks)
             return
         yield
-
-
-def _for_all_jobs() -> bool:
-    """Whether a pool or a helper of `multiprocessing` is starting the process."""
-    modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
-    # The worker itself was called by a fork server.
-    inner = itertools.takewhile(lambda module: module != "supervisor.worker.starting.boot", modules)
-    return any(module.endswith(_POOLS + _HELPERS) for module in inner)
-
-
-def _marking(start: Callable[..., int], apart: Callable[..., int] = operator.call) -> Any:
-    """Wrap *start*, which returns a pid. *apart* calls it so that the program leads a session, if that is possible."""
-
-    @functools.wraps(start)
-    def marking(*arguments: Any, **options: Any) -> Any:
-        if _marks is None:
-            return start(*arguments, **options)
-        mark = _marks.for_program()
-        if not _marks.way.inherited and mark != _marks.none:
-            pid = apart(start, *arguments, **options)
-            _marks.note(pid, mark)
-            return pid
-        with _marks.turn:
-            _marks.way.take(mark)
-            try:
-                return start(*arguments, **options)
-            finally:
-                _marks.way.take(_marks.own)
-
-    return marking
-
-
-def _fork_exec_apart(start: Callable[..., int], /, *arguments: Any) -> int:
-    # A `preexec_fn` may begin a session or a group itself, which a leader cannot.
-    if arguments[_PROCESS_GROUP] == -1 and arguments[_PREEXEC_FN] is None:
-        arguments = (*arguments[:_NEW_SESSION], True, *arguments[_NEW_SESSION + 1 :])
-    return start(*arguments)
-
-
-def _spawn_apart(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
-    if "setpgroup" not in options:
-        with contextlib.suppress(NotImplementedError):  # this C library cannot
-            return start(*arguments, **{**options, "setsid": True})
-    return start(*arguments, **options)
-
-
-def _noting(start: Callable[..., Awaitable[tuple[asyncio.SubprocessTransport, Any]]]) -> Any:
-    """Wrap a method with which an event loop starts a program."""
-
-    async def noting(*arguments: Any, **options: Any) -> Any:
-        if _marks is None or (mark := _marks.for_program()) == _marks.none:
-            return await start(*arguments, **options)
-        if options.get("preexec_fn") is None:
-            options["start_new_session"] = True
-        transport, protocol = await start(*arguments, **options)
-        _marks.note(transport.get_pid(), mark)
-        return transport, protocol
-
-    return noting
-
-
-def _waiting(wait: Callable[..., Any]) -> Any:
-    @functools.wraps(wait)
-    def waiting(process: subprocess.Popen[Any], *arguments: Any, **options: Any) -> Any:
-        run = running()
-        if run is None or run.programs is None or process.pid in run.programs.ended:
-            return wait(process, *arguments, **options)
-        programs, answer = run.programs, wait(process, *arguments, **options)
-        if process.pid in programs.ended:
-            run.check_whole()
-        return answer
-
-    return waiting
-
-
-def _system(system: Callable[[Any], int], command: Any) -> int:
-    """Do what `os.system` does, but with a start that is apart from the wait."""
-    if _marks is None:
-        return system(command)
-    code = subprocess.Popen(command, shell=True, close_fds=False, restore_signals=False).wait()  # noqa: S602
-    return code << 8 if code >= 0 else -code
-
-
-def _before_fork() -> None:
-    if _marks is not None:
-        _forking.mark = _marks.for_program()
-
-
-def _in_fork() -> None:
-    if _marks is not None:
-        _marks.own, _marks.in_fork, _marks.turn = _forking.mark, True, threading.RLock()
-        _marks.way.take(_marks.own)
-        _marks.note(os.getpid(), _marks.own)

@@ -20,9 +20,10 @@ import uvloop
 
 from supervisor import compatibility, metrics
 from supervisor.model.handler import Handler, registry
+from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform.this_process import resident_bytes
+from supervisor.runtime.platform.this_process import handles, resident_bytes
 from supervisor.wire import program_marks
 from supervisor.wire.channel import send_blocking
 from supervisor.wire.lifeline import hold_on
@@ -30,7 +31,7 @@ from supervisor.wire.messages import (
     BootFailed,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker.leftovers import exit_functions, forks, programs
+from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.main import Worker, WorkerConfig
 
 _LEAST_EXIT_S: Final = 0.5
@@ -43,17 +44,14 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
     settings = config.settings
     code = exit_codes.SOFTWARE
     try:
-        # Ctrl-C reaches every process of the group, and only the parent reacts to it. Processes that a handler starts
-        # would inherit SIG_IGN, so this is a function that does nothing.
-        signal.signal(signal.SIGINT, lambda *_: None)
-        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
-            signal.signal(number, lambda *_: None)
-        log.configure(settings.log_format, settings.log_level)
+        forks.ignore_signals()
+        log.configure(settings.log_format, settings.log_level, adopt=False)
         log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
-        log.adopt_uncaught_errors()
+        uncaught_errors.install()
         compatibility.expect(config.as_release)
         metrics.setup(config.metrics_dir, f"w{config.number}")
-        faulthandler.enable(board.fault_fd())
+        if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
+            faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), questions.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
@@ -62,8 +60,8 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
-        if preload.handlers_imported(board):
-            log.configure(settings.log_format, settings.log_level)  # the import may have changed the logging
+        preload.adopt_handlers(board)
+        log.adopt_logging()
         failure = preload.failure
         if failure is not None:
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)

@@ -18,21 +18,18 @@ Elsewhere: what happens then (preload.py, parent/workers/fork_server.py).
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import gc
 import os
 import re
 import socket
 import stat
-import sys
 import threading
 import time
-import types
 import warnings
-from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from enum import Enum
 from multiprocessing import resource_tracker
 from typing import Any, Final
@@ -41,7 +38,6 @@ from supervisor.runtime.platform import processes, this_process
 
 SETTLE_S: Final = 1.0
 """How long closing may take before something counts as open."""
-_MOST_OBJECTS: Final = 300_000
 _MOST_SHOWN: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
@@ -58,33 +54,33 @@ class HazardRole(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """One thing that is open. `key` identifies it: ("fd", 7), ("thread", ident) or ("pid", 812)."""
+    """One thing that is open. A child process has a `pid`."""
 
     what: str
     role: HazardRole
-    key: tuple[str, int]
-    place: str = ""
+    pid: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class BeforeImport:
-    """The descriptors, threads, child processes and modules before the import."""
+    """The descriptors, threads and child processes before the import."""
 
     files: dict[int, str]
     tasks: frozenset[int]
     children: frozenset[int]
-    modules: frozenset[str] = field(repr=False)
 
     @classmethod
     def take(cls) -> BeforeImport:
         """The state of this process now."""
-        return cls(
-            _files(), frozenset(this_process.threads()), frozenset(this_process.children()), frozenset(sys.modules)
-        )
+        return cls(_files(), frozenset(this_process.threads()), frozenset(this_process.children()))
 
 
-def hazards(before: BeforeImport) -> list[Hazard]:
-    """What was opened after *before* and would break in a fork, with its place in the code if that is known."""
+def hazards(before: BeforeImport, exit_functions: Iterable[str] = ()) -> list[Hazard]:
+    """What was opened after *before* and would break in a fork.
+
+    *exit_functions* are the places that have called `atexit.register`. Libraries flush their buffers there, which is
+    right in each worker. The application may remove what its import has made, while other workers still use it.
+    """
     deadline = time.monotonic() + SETTLE_S
     while True:
         found = [*_open_files(before), *_threads(before), *_child_processes(before)]
@@ -92,7 +88,8 @@ def hazards(before: BeforeImport) -> list[Hazard]:
             break
         gc.collect()  # this closes objects that are no longer referenced
         time.sleep(0.05)
-    return _with_places(found, before) if found else _native_threads(before)
+    own = [f"{place}: function for atexit" for place in exit_functions if not _LIBRARIES.search(place)]
+    return [*(found or _native_threads(before)), *(Hazard(what, HazardRole.PART) for what in own)]
 
 
 def needs_one_process(found: Iterable[Hazard]) -> bool:
@@ -101,20 +98,9 @@ def needs_one_process(found: Iterable[Hazard]) -> bool:
     return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
-def of_library(file: str) -> bool:
-    """Whether *file* is code of Python or of an installed package."""
-    return _LIBRARIES.search(file) is not None
-
-
 def described(found: Iterable[Hazard]) -> list[str]:
-    """One line for each place in the code, with everything that was opened there."""
-    places: dict[str, Counter[str]] = {}
-    for one in found:
-        places.setdefault(one.place, Counter())[one.what] += 1
-    lines = []
-    for place, whats in places.items():
-        opened = ", ".join(what if count == 1 else f"{count} x {what}" for what, count in whats.items())
-        lines.append(f"{place}: {opened}" if place else opened)
+    """One line for each sort of thing that is open."""
+    lines = [what if count == 1 else f"{count} x {what}" for what, count in Counter(one.what for one in found).items()]
     return lines if len(lines) <= _MOST_SHOWN else [*lines[:_MOST_SHOWN], f"and {len(lines) - _MOST_SHOWN} more"]
 
 
@@ -128,14 +114,14 @@ def _files() -> dict[int, str]:
 def _open_files(before: BeforeImport) -> Iterator[Hazard]:
     now = _files()
     mapped = this_process.mapped_files()
-    helper = getattr(resource_tracker._resource_tracker, "_fd", None)
+    to_helper = resource_tracker.getfd() if any(map(_is_helper, this_process.children())) else None
     for fd, target in now.items():
-        if before.files.get(fd) == target or fd == helper:
+        if before.files.get(fd) == target or fd == to_helper:
             continue
         with contextlib.suppress(OSError):  # closed meanwhile
             kind = _kind(fd, target, mapped)
             if kind is not None:
-                yield Hazard(kind[0], kind[1], ("fd", fd))
+                yield Hazard(*kind)
 
 
 def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
@@ -164,10 +150,7 @@ def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardR
     deleted = target.endswith(" (deleted)")
     if target in mapped and (deleted or flags & os.O_ACCMODE == os.O_RDONLY):
         return None  # it is read through mmap, which has no position
-    head = os.pread(fd, 16, 0)
-    # An sqlite database that has no tables yet is an empty file.
-    sqlite = head == b"SQLite format 3\0" or (not head and any(target in _databases(one) for one in gc.get_objects()))
-    return f"{'sqlite database' if sqlite else 'file'} {target}", HazardRole.CLIENT
+    return f"file {target}", HazardRole.CLIENT
 
 
 def _socket(fd: int) -> tuple[str, HazardRole] | None:
@@ -204,15 +187,7 @@ def _address(ask: Callable[[], Any]) -> str:
 def _threads(before: BeforeImport) -> Iterator[Hazard]:
     for thread in threading.enumerate():
         if thread.native_id not in before.tasks and thread is not threading.main_thread():
-            yield Hazard(f"thread {thread.name}", HazardRole.PART, ("thread", thread.ident or 0), _function(thread))
-
-
-def _function(thread: threading.Thread) -> str:
-    """The place of the function that *thread* runs; empty if it is a library's."""
-    code = getattr(getattr(thread, "_target", None), "__code__", None)
-    if code is None or of_library(code.co_filename):
-        return ""
-    return f"{code.co_filename}:{code.co_firstlineno} ({code.co_name})"
+            yield Hazard(f"thread {thread.name}", HazardRole.PART)
 
 
 def _native_threads(before: BeforeImport) -> list[Hazard]:
@@ -229,96 +204,17 @@ def _native_threads(before: BeforeImport) -> list[Hazard]:
     for task in set(this_process.threads()) - before.tasks:
         name = this_process.thread_name(task)
         if name not in (None, "jemalloc_bg_thd"):  # jemalloc starts it again after a fork
-            found.append(Hazard(f"thread {name} of a library", HazardRole.PART, ("thread", task)))
+            found.append(Hazard(f"thread {name} of a library", HazardRole.PART))
     return found
 
 
 def _child_processes(before: BeforeImport) -> Iterator[Hazard]:
-    helper = getattr(resource_tracker._resource_tracker, "_pid", None)
     for pid in this_process.children():
-        if pid in before.children or pid == helper:
+        if pid in before.children or _is_helper(pid):
             continue
         if (status := processes.status(pid)) and not status.ended:
-            yield Hazard(f"process {pid} ({status.name})", HazardRole.CLIENT, ("pid", pid))
+            yield Hazard(f"process {pid} ({status.name})", HazardRole.CLIENT, pid)
 
 
-# ---- places in the code
-
-
-def _with_places(found: list[Hazard], before: BeforeImport) -> list[Hazard]:
-    """*found*, with the name of the module variable that leads to each."""
-    wanted = {one.key for one in found if not one.place}
-    files = {target: fd for fd, target in _files().items()}
-    places: dict[tuple[str, int], str] = {}
-    seen: set[int] = set()
-    for module, name, value in _globals(before):
-        place = ""
-        for key in _held(value, files, seen):
-            if key in wanted and key not in places:
-                place = place or _place(module, name, value)
-                places[key] = place
-        if len(seen) > _MOST_OBJECTS or len(places) == len(wanted):
-            break
-    return [Hazard(one.what, one.role, one.key, one.place or places.get(one.key, "")) for one in found]
-
-
-def _globals(before: BeforeImport) -> Iterator[tuple[types.ModuleType, str, object]]:
-    """The variables of the modules that the import has loaded: those of the user's own modules first."""
-    fresh = [module for name, module in list(sys.modules.items()) if name not in before.modules]
-    modules = [module for module in fresh if getattr(module, "__file__", None)]
-    for module in sorted(modules, key=lambda module: of_library(str(module.__file__))):
-        for name, value in list(vars(module).items()):
-            if not name.startswith("__"):
-                yield module, name, value
-
-
-_NOT_SEARCHED: Final = (type, types.ModuleType, types.FunctionType, types.CodeType, types.FrameType, str, bytes, int)
-
-
-def _held(root: object, files: Mapping[str, int], seen: set[int]) -> Iterator[tuple[str, int]]:
-    """The keys of the descriptors, threads and processes to which *root* refers, the nearest first."""
-    queue = deque([root])
-    while queue and len(seen) <= _MOST_OBJECTS:
-        one = queue.popleft()
-        if id(one) in seen or issubclass(type(one), _NOT_SEARCHED):
-            continue
-        seen.add(id(one))
-        yield from _keys(one, files)
-        queue.extend(gc.get_referents(one))
-
-
-def _keys(one: Any, files: Mapping[str, int]) -> Iterator[tuple[str, int]]:
-    """The keys that the object itself holds. This checks its type, because using a lazy object would create it."""
-    if issubclass(type(one), threading.Thread):
-        yield "thread", one.ident or 0
-    elif databases := _databases(one):
-        for path in databases:
-            yield "fd", files.get(path, -1)
-    elif type(one).__name__ == "Popen" and isinstance(pid := getattr(one, "pid", None), int):
-        yield "pid", pid
-    elif callable(getattr(type(one), "fileno", None)) and type(one).__name__ != "SpooledTemporaryFile":
-        with contextlib.suppress(Exception):  # it is closed, or has another kind of fileno: it holds nothing
-            yield "fd", int(one.fileno())
-
-
-def _databases(one: Any) -> list[str]:
-    """The files of an sqlite connection; empty for any other object."""
-    sqlite = sys.modules.get("sqlite3")
-    if sqlite is not None and issubclass(type(one), sqlite.Connection):
-        with contextlib.suppress(sqlite.Error):  # it is closed, or belongs to another thread
-            return [os.path.realpath(row[2]) for row in one.execute("pragma database_list") if row[2]]
-    return []
-
-
-def _place(module: types.ModuleType, name: str, value: object) -> str:
-    """The variable *name* as a place in the code: `shop.jobs.pool (ConnectionPool, /app/shop/jobs.py:12)`."""
-    path = str(module.__file__)
-    line = ""
-    with contextlib.suppress(OSError, SyntaxError, ValueError), open(path, "rb") as file:  # a compiled module
-        for node in ast.walk(ast.parse(file.read())):
-            targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
-            made = not isinstance(getattr(node, "value", None), ast.Constant)  # not `pool = None`
-            if made and any(isinstance(target, ast.Name) and target.id == name for target in targets):
-                line = f":{node.lineno}"  # type: ignore[attr-defined]
-                break
-    return f"{module.__name__}.{name} ({type(value).__name__}, {path}{line})"
+def _is_helper(pid: int) -> bool:
+    return "multiprocessing.resource_tracker" in (processes.command_line(pid) or "")

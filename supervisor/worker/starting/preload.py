@@ -34,15 +34,15 @@ from pathlib import Path
 
 import pg_supervisor  # noqa: F401  (handlers need the public names, whatever supervisord has overwritten)
 import supervisor.worker.starting.boot  # noqa: F401  (the point of preloading)
-from supervisor import metrics
+from supervisor import compatibility, metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
+from supervisor.patches import exit_functions, programs, seeds
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker.leftovers import directory, exit_functions, programs, seeds
 from supervisor.worker.registry import import_handlers
-from supervisor.worker.starting import changed_code
+from supervisor.worker.starting import changed_code, green_threads
 from supervisor.worker.starting.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
 from supervisor.worker.starting.preload_names import (
     HELD_SIGNALS,
@@ -64,7 +64,6 @@ for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUS
 
 statements.texts()  # load the SQL now: workers need it even if the files or their descriptors are gone
 programs.wrap_starts()
-directory.wrap_changes()
 failure: HandlersFailed | None = None
 replaced = False  # the parent replaces this fork server, because the import left something open
 
@@ -91,7 +90,10 @@ def _import_here() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # a worker may be killed: what handlers print would be lost
     try:
-        import_handlers(_modules)
+        for module in _modules:
+            import_handlers([module])
+            if patched := green_threads.problem():
+                raise HandlersFailed(module, patched)
     except HandlersFailed as error:
         failure = error
 
@@ -106,7 +108,7 @@ def _import_and_check() -> None:
     found: list[Hazard] = []
     if failure is None:
         try:
-            found = [*hazards(before), *exit_functions.hazards()]
+            found = hazards(before, exit_functions.places())
             lines = described(found)
         except Exception:  # it is always safe to let each worker import the handlers itself
             lines = [f"the check failed: {traceback.format_exc()}"]
@@ -120,27 +122,25 @@ def _import_and_check() -> None:
 
 def _end_children(found: list[Hazard]) -> None:
     """End the child processes that the import has started; each worker's own import starts them again."""
-    for kind, pid in (one.key for one in found):
-        if kind == "pid":
+    for pid in (one.pid for one in found):
+        if pid is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)  # they have inherited that SIGTERM is ignored
 
 
-def handlers_imported(board: Scoreboard) -> bool:
+def adopt_handlers(board: Scoreboard) -> None:
     """Import the handlers in this worker, unless the fork server has done it. Set up logging and metrics first.
 
-    The worker has no job yet, so SIGTERM ends it during the import.
-
-    Returns:
-        Whether this call imported them. If that failed, `failure` is set.
+    The worker has no job yet, so SIGTERM ends it during the import. If that fails, `failure` is set.
     """
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
     exit_functions.adopt()
-    multiprocessing.set_start_method(_start_method, force=True)  # the start of a worker has set the service's own
+    usual = "forkserver" if compatibility.is_kept("start_method") else None
+    multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
     if not _later:
         seeds.renew()
-        return False
+        return
 
     def leave(*_: object) -> None:
         board.set_header(state=WorkerState.DRAINED)
@@ -152,7 +152,6 @@ def handlers_imported(board: Scoreboard) -> bool:
         _import_here()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until the event loop sets its own signal handler
     _freeze()
-    return True
 
 
 def _freeze() -> None:

@@ -17,7 +17,7 @@ async def probe_patches() -> None:
     for patch in patches.applied:
         try:
             async with asyncio.timeout(_PATIENCE_S):
-                works = patch.works is None or patch.works()
+                works = patch.works()
                 if await works if inspect.isawaitable(works) else works:
                     continue
             failure = None

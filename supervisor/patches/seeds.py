@@ -1,19 +1,27 @@
-"""Gives each worker its own random numbers. After a fork, all would draw the same ones.
+"""Gives each worker its own random numbers, from all generators that you gave no seed.
 
-    the global generators of numpy and torch     get a new seed, as Python does with that of `random`
-    generators that the import has made          get a new seed if they were made without one
+Changes: It wraps `Random.seed`, `Random.setstate` and `secrets.randbits` while the handlers are imported. Then it
+searches the heap for generators of numpy.
 
-Always true: a generator object that was given a seed or a state keeps it.
+For: Workers that are forked after the import.
+
+Why: A generator does not tell whether it was given a seed.
+
+Without it: Generators that are made at import draw the same numbers in all workers. The global ones of `random`, numpy
+and torch still get new seeds.
 """
 
 import gc
 import random
 import secrets
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
 _unseeded: Final[dict[int, random.Random]] = {}
 _unseeded_of_numpy: Final[list[Any]] = []
 
@@ -21,35 +29,37 @@ _unseeded_of_numpy: Final[list[Any]] = []
 @contextmanager
 def noting_unseeded() -> Iterator[None]:
     """Note the generators that take their seed from the system inside this block."""
-    plain: Any = random.Random
-    seed, setstate, randbits = plain.seed, plain.setstate, secrets.randbits
-    drawn: set[int] | None = set()
+    drawn: set[int] = set()
+    noting = patch.apply()
 
-    def seeding(self: random.Random, a: Any = None, version: int = 2) -> None:
+    def seeding(seed: Callable[..., None], /, self: random.Random, a: Any = None, version: int = 2) -> None:
         seed(self, a, version)
         _unseeded.pop(id(self), None)
-        if a is None:
+        if a is None and noting:
             _unseeded[id(self)] = self
 
-    def setting(self: random.Random, state: Any) -> None:
+    def setting(setstate: Callable[..., None], /, self: random.Random, state: Any) -> None:
         setstate(self, state)
         _unseeded.pop(id(self), None)
 
-    def drawing(k: int) -> int:  # numpy takes its seeds from here, and keeps this function
+    def drawing(randbits: Callable[[int], int], k: int) -> int:  # numpy takes its seeds from here, and keeps it
         number = randbits(k)
-        if drawn is not None:
+        if noting:
             drawn.add(number)
         return number
 
-    plain.seed, plain.setstate, secrets.randbits = seeding, setting, drawing
+    if noting:
+        patch.wrap(random.Random, "seed", seeding)
+        patch.wrap(random.Random, "setstate", setting)
+        patch.wrap(secrets, "randbits", drawing)
     try:
         yield
     finally:
-        plain.seed, plain.setstate, secrets.randbits = seed, setstate, randbits
-        seeds, drawn = drawn or set(), None
-    if numpy := sys.modules.get("numpy.random"):
+        noting = False
+        patch.unwrap()
+    if drawn and (numpy := sys.modules.get("numpy.random")):
         made = [one for one in gc.get_objects() if issubclass(type(one), numpy.BitGenerator)]
-        _unseeded_of_numpy.extend(one for one in made if _begins_with(one, seeds))
+        _unseeded_of_numpy.extend(one for one in made if _begins_with(one, drawn))
 
 
 def renew() -> None:
@@ -58,10 +68,12 @@ def renew() -> None:
         generator.seed()
     for bits in _unseeded_of_numpy:
         type(bits).__init__(bits)
-    if numpy := sys.modules.get("numpy.random"):
+    numpy = sys.modules.get("numpy.random")
+    if numpy and numpy.mtrand._rand._bit_generator._seed_seq is not None:  # `seed(number)` removes it
         numpy.seed()
-    if generator_of_torch := getattr(sys.modules.get("torch"), "default_generator", None):
-        generator_of_torch.seed()
+    of_torch = getattr(sys.modules.get("torch"), "default_generator", None)
+    if of_torch is not None and of_torch.initial_seed() >= 2**32:  # torch's own seeds are longer than those of people
+        of_torch.seed()
 
 
 def _begins_with(bits: Any, seeds: set[int]) -> bool:

@@ -1,17 +1,18 @@
-"""Lets this package share the name `supervisor` with supervisord, the PyPI package `supervisor`.
+"""Lets this package share the name `supervisor` with [supervisord](install.md#beside-supervisord).
 
-The two have only `__init__.py` in common. The one that is installed last overwrites it, and the one that is uninstalled
-first deletes it. They may also lie in two places of the path, where the first hides the second. So nothing depends on
-that file: `complete` turns whatever Python has imported as `supervisor` into a package with the modules of both.
+Changes: The file `pg_supervisor.pth` adds a finder to `sys.meta_path`, which acts only on `import supervisor`. Beside
+supervisord, that package gets the modules of both. `import pg_supervisor` adds a finder for this second name.
 
-    our __init__.py --------------------------------------> complete
-    import pg_supervisor ---------------------------------> complete
-    another __init__.py --the hook that the wheel installs--> import pg_supervisor
+For: Every Python process of the environment.
+
+Why: The package that is installed last overwrites `supervisor/__init__.py`, and the first to be uninstalled deletes it.
+
+Without it: The `.pth` file adds nothing. Beside supervisord, import from `pg_supervisor`, which has no switch.
 
 Always true: beside supervisord, our public names are loaded when the first one is used. So its programs import none of
 our dependencies, and a broken one cannot stop them. This module imports only the standard library.
 
-Elsewhere: the second name and the hook (pg_supervisor/); the names (public.py); the page for users (docs/install.md).
+Elsewhere: the second name, and the hook with the switch (pg_supervisor/); the names (public.py).
 """
 
 import os

@@ -1,13 +1,15 @@
-"""Does at a clean stop of a worker what Python does at its exit. A worker ends by os._exit, which skips that.
+"""Calls the functions of `atexit` at a clean stop of a worker, as Python does at its exit.
 
-    flush the handlers of `logging` --> the functions of `atexit` --> close the handlers --> flush what was printed
+Changes: It wraps `atexit.register` and `unregister` during the handlers' import, and uses private names of `atexit`,
+`weakref.finalize` and `logging`. At the stop, SIGALRM interrupts a function that takes too long.
 
-A function that the import has registered in the fork server runs in each worker. That is right for libraries, which
-flush their buffers there. A function of the application may instead remove what the import has made, while other
-workers still use it. So it counts as a hazard of the fork, and each worker then makes its own import.
+For: Every worker.
 
-Always true: the finalizers of objects from before the fork, such as a TemporaryDirectory, are not called. A function
-that takes too long is interrupted, and the next one still runs.
+Why: A fork ends without these calls, and Python has no public way to make them or to list the functions.
+
+Without it: A worker that stops calls only its stop hooks and `logging.shutdown`.
+
+Always true: the finalizers of objects from before the fork, such as a TemporaryDirectory, are not called.
 """
 
 import atexit
@@ -17,77 +19,71 @@ import signal
 import sys
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
+from supervisor.patches import Patch
 from supervisor.runtime.log import get_logger
-from supervisor.worker.starting.fork_hazards import Hazard, HazardRole, of_library
 
 _EACH_FURTHER_S: Final = 0.2
 
+patch = Patch(__name__)
 log = get_logger("worker")
-
-
-class _Registered(NamedTuple):
-    function: Callable[..., Any]
-    arguments: tuple[Any, ...]
-    options: dict[str, Any]
-    file: str
-    line: int
 
 
 class _TooLong(BaseException):
     """Interrupts a function."""
 
 
-_of_import: Final[list[_Registered]] = []
+_of_import: Final[dict[partial[Any], str]] = {}
 
 
 @contextlib.contextmanager
 def noting_registered() -> Iterator[None]:
     """Note the functions that are registered inside this block. Newer Pythons drop them in a fork."""
-    register, unregister = atexit.register, atexit.unregister
-
-    def registering(function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        caller = sys._getframe(1)
-        register(function, *arguments, **options)
-        _of_import.append(_Registered(function, arguments, options, caller.f_code.co_filename, caller.f_lineno))
-        return function
-
-    def unregistering(function: Callable[..., Any], /) -> None:
-        unregister(function)
-        _of_import[:] = [one for one in _of_import if one.function != function]
-
-    atexit.register, atexit.unregister = registering, unregistering
+    if patch.apply():
+        patch.wrap(atexit, "register", _register)
+        patch.wrap(atexit, "unregister", _unregister)
     try:
         yield
     finally:
-        atexit.register, atexit.unregister = register, unregister
+        patch.unwrap()
         flush_logging()  # otherwise each worker would write the records of the import
 
 
-def hazards() -> list[Hazard]:
-    """The functions that the application itself has registered."""
-    return [
-        Hazard("function for atexit", HazardRole.PART, ("atexit", number), f"{one.file}:{one.line}")
-        for number, one in enumerate(_of_import)
-        if not of_library(one.file)
-    ]
+def _register(register: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    function, caller = register(*arguments, **options), sys._getframe(2)
+    _of_import[partial(register, *arguments, **options)] = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+    return function
+
+
+def _unregister(unregister: Callable[..., None], function: Callable[..., Any], /) -> None:
+    unregister(function)
+    for call in [call for call in _of_import if call.args[0] == function]:
+        del _of_import[call]
+
+
+def places() -> list[str]:
+    """The file and line of each call of `atexit.register` that was noted."""
+    return list(_of_import.values())
 
 
 def adopt() -> None:
     """Keep of all that this worker has inherited only the functions of the import."""
+    if not patch.on:
+        return
     atexit._clear()
     finalize: Any = weakref.finalize
     for inherited in list(finalize._registry):
         inherited.atexit = False
     finalize._registered_with_atexit = False
-    for one in _of_import:
-        atexit.register(one.function, *one.arguments, **one.options)
+    for register_again in _of_import:
+        register_again()
 
 
 def flush_logging() -> None:
     """Let all handlers of `logging` write what they have buffered."""
-    for reference in reversed(logging._handlerList):  # type: ignore[attr-defined]
+    for reference in reversed(logging._handlerList) if patch.on else ():  # type: ignore[attr-defined]
         if (handler := reference()) is not None:
             _call(handler.flush)
 
@@ -104,6 +100,9 @@ def run(patience_s: float) -> None:
         )
         raise _TooLong
 
+    if not patch.on:
+        _call(logging.shutdown)
+        return
     signal.signal(signal.SIGALRM, interrupt)
     with contextlib.suppress(_TooLong):  # it has come between two calls
         signal.setitimer(signal.ITIMER_REAL, patience_s, _EACH_FURTHER_S)

@@ -1,0 +1,49 @@
+"""Lets a [rehearsal](dead-jobs.md) see the errors that a handler catches.
+
+Changes: It uses `sys.monitoring`, or `sys.settrace` on Python 3.11, and reads the stack to recognize imports.
+
+For: The process of a rehearsal.
+
+Why: If the kernel refuses a connection or a file to a library in C, an error is the only sign of it.
+
+Without it: All is still refused, but a job that catches such an error counts as one that would succeed.
+"""
+
+import inspect
+import sys
+import threading
+from collections.abc import Callable
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final
+
+from supervisor.patches import Patch
+
+_TOOL: Final = 4  # an id of sys.monitoring that is not set aside for debuggers, coverage or profilers
+
+patch = Patch(__name__)
+
+
+def report_to(raised: Callable[[BaseException], None]) -> None:
+    """Call *raised* with every error that is raised in this process from now on."""
+
+    def traced(frame: FrameType, event: str, argument: Any) -> Any:
+        frame.f_trace_lines = False
+        if event == "exception":
+            raised(argument[1])
+        return traced
+
+    if not patch.apply():
+        return
+    if (monitoring := getattr(sys, "monitoring", None)) is not None:
+        monitoring.use_tool_id(_TOOL, "pg-supervisor")
+        monitoring.register_callback(_TOOL, monitoring.events.RAISE, lambda _code, _at, error: raised(error))
+        monitoring.set_events(_TOOL, monitoring.events.RAISE)
+    else:
+        threading.settrace(traced)
+        sys.settrace(traced)
+
+
+def importing() -> bool:
+    """Whether a module is being imported. Libraries then try what the machine can do, such as a socket for IPv6."""
+    return "_find_and_load" in [frame.f_code.co_name for frame, _ in walk_stack(inspect.currentframe())]

@@ -1,0 +1,33 @@
+"""Does what Django does only for its own test cases and task backends.
+
+Changes: It searches the heap for the connections of other threads. Whatever the switch says, it sets `_from_testcase`
+of our own `atomic` block and `_return_value` of our own task results, as Django does.
+
+For: Results of tasks. Runs that are rolled back: `supervisor try` and rehearsals.
+
+Why: Django lists only the connections of the calling thread, and takes neither value as an argument.
+
+Without it: In a run that is rolled back, a thread that had connected before can still commit its writes.
+"""
+
+import gc
+from typing import Any
+
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
+
+
+def connections_beside(own: object) -> list[Any]:
+    """The other connections with the backend of *own*, in all threads."""
+    return [one for one in gc.get_objects() if type(one) is type(own) and one is not own] if patch.on else []
+
+
+def allow_durable_in(block: Any) -> None:
+    """Let blocks inside this `atomic` block ask to be durable."""
+    block._from_testcase = True
+
+
+def set_return_value(result: object, value: object) -> None:
+    """Give a TaskResult what its task has returned."""
+    object.__setattr__(result, "_return_value", value)

@@ -1,0 +1,194 @@
+"""Marks the programs that a run starts, so that they [end with it](workers.md#programs-that-a-handler-starts).
+
+Changes: It wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn` and the function with which
+`multiprocessing` spawns. It reads the caller's stack to recognize pools. Outside of Linux, it also wraps the event
+loop's `subprocess_exec` and `subprocess_shell`.
+
+For: Every worker.
+
+Why: The jobs of a worker share one process, and neither Python nor the system tells which of them starts a program.
+
+Without it: The supervisor ends no program. One may still be running when its job is tried again.
+
+A program inherits its mark, so the worker takes the mark itself for the moment of the start. A fork sets its own. Where
+marks are not inherited (runtime/platform/marks.py), a program gets a session of its own and is noted after its start.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import multiprocessing.util
+import operator
+import os
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Awaitable, Callable
+from functools import partial
+from subprocess import Popen  # by name: gevent may replace it in its module later
+from typing import Any, Final
+
+from supervisor.patches import Patch
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.marks import way
+
+_NEW_SESSION, _PROCESS_GROUP, _PREEXEC_FN = 15, 16, 21  # among the arguments of subprocess._fork_exec
+_POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
+_HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
+
+patch = Patch(__name__)
+logger = get_logger("worker")
+
+
+class Marks:
+    """The mark of this process. A subclass says which ones programs get."""
+
+    def __init__(self, own: int) -> None:
+        self.own = own
+        self.way = way()
+        self.none = self.way.unmarked()
+        self.in_fork = False
+        self.turn = threading.RLock()
+        """Held while this process has the mark of a program. No hook of a fork may wait for it."""
+
+    def for_program(self) -> int:
+        """The mark of a program that the caller starts."""
+        raise NotImplementedError
+
+    def was_ended(self, pid: int) -> bool:
+        """Whether the program *pid* was ended because the caller's run must stop."""
+        raise NotImplementedError
+
+    def note(self, pid: int, mark: int) -> None:
+        """Give *mark* to a program that has started. A failure must not hide it from the code that waits for it."""
+        try:
+            self.way.note(pid, mark)
+        except OSError as error:
+            logger.warning(
+                "programs.not_followed",
+                reason=f"program {pid} cannot be noted: {error}",
+                did="leaves it running when its run or worker ends",
+                remedy="see that SUPERVISOR_RUN_DIR is writable, and that descriptors are left",
+            )
+
+
+_marks: Marks | None = None
+_forking: Final = threading.local()
+
+
+def wrap_starts() -> None:
+    """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
+    if not patch.apply():
+        return
+    # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
+    patch.wrap(subprocess, "_fork_exec", partial(_start, _fork_exec_apart))
+    patch.wrap(Popen, "wait", _wait)
+    patch.wrap(os, "posix_spawn", partial(_start, _spawn_apart))
+    patch.wrap(os, "system", _system)
+    if way().inherited:
+        patch.wrap(multiprocessing.util, "spawnv_passfds", partial(_start, operator.call))
+    else:  # that function cannot begin a session, but the one that it calls can
+        patch.wrap(sys.modules["_posixsubprocess"], "fork_exec", partial(_start, _fork_exec_apart))
+    os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
+
+
+def wrap_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """uvloop starts programs from C, and on macOS without the hooks of a fork."""
+    if patch.on and not way().inherited:
+        patch.wrap(loop, "subprocess_exec", _start_on_loop)
+        patch.wrap(loop, "subprocess_shell", _start_on_loop)
+
+
+def give(marks: Marks) -> None:
+    """Mark this process, and the programs that it starts from now on. Raises OSError or ValueError."""
+    global _marks
+    if patch.on:
+        marks.way.take(marks.own)
+        _marks = marks
+
+
+def for_all_jobs() -> bool:
+    """Whether a pool or a helper of `multiprocessing` is starting the process."""
+    modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
+    # The worker itself was called by a fork server.
+    inner = itertools.takewhile(lambda module: module != "supervisor.worker.starting.boot", modules)
+    return any(module.endswith(_POOLS + _HELPERS) for module in inner)
+
+
+def _start(apart: Callable[..., int], start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
+    """Call *start*, which returns a pid. *apart* calls it so that the program leads a session, if that is possible."""
+    if _marks is None:
+        return start(*arguments, **options)
+    mark = _marks.for_program()
+    if not _marks.way.inherited and mark != _marks.none:
+        pid = apart(start, *arguments, **options)
+        _marks.note(pid, mark)
+        return pid
+    with _marks.turn:
+        _marks.way.take(mark)
+        try:
+            return start(*arguments, **options)
+        finally:
+            _marks.way.take(_marks.own)
+
+
+def _fork_exec_apart(start: Callable[..., int], /, *arguments: Any) -> int:
+    # A `preexec_fn` may begin a session or a group itself, which a leader cannot.
+    if arguments[_PROCESS_GROUP] == -1 and arguments[_PREEXEC_FN] is None:
+        arguments = (*arguments[:_NEW_SESSION], True, *arguments[_NEW_SESSION + 1 :])
+    return start(*arguments)
+
+
+def _spawn_apart(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
+    if "setpgroup" not in options:
+        with contextlib.suppress(NotImplementedError):  # this C library cannot
+            return start(*arguments, **{**options, "setsid": True})
+    return start(*arguments, **options)
+
+
+async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: Any, **options: Any) -> Any:
+    if _marks is None or (mark := _marks.for_program()) == _marks.none:
+        return await start(*arguments, **options)
+    if options.get("preexec_fn") is None:
+        options["start_new_session"] = True
+    transport, protocol = await start(*arguments, **options)
+    _marks.note(transport.get_pid(), mark)
+    return transport, protocol
+
+
+def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **options: Any) -> int:
+    """Raise if the program is ended during the wait, so that no handler goes on with half of the work."""
+    if _marks is None or (_marks.was_ended(self.pid) and not _communicating()):  # the handler is cleaning up
+        return wait(self, *arguments, **options)
+    code = wait(self, *arguments, **options)
+    if _marks.was_ended(self.pid):
+        raise asyncio.CancelledError(f"the job must stop, and its program {self.pid} was ended")
+    return code
+
+
+def _communicating() -> bool:
+    """`communicate` waits for the pipes first, and calls `wait` only when the program has ended."""
+    return any(frame.f_code.co_qualname == "Popen.communicate" for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+def _system(system: Callable[[Any], int], /, command: Any) -> int:
+    """Do what `os.system` does, but with a start that is apart from the wait."""
+    if _marks is None:
+        return system(command)
+    sys.audit("os.system", line := os.fsencode(command))
+    # With `cwd`, Popen passes on the environment of the process, which has what `os.putenv` has set.
+    code = Popen(["sh", "-c", line], executable="/bin/sh", cwd=".", close_fds=False, restore_signals=False).wait()
+    return code << 8 if code >= 0 else -code
+
+
+def _before_fork() -> None:
+    if _marks is not None:
+        _forking.mark = _marks.for_program()
+
+
+def _in_fork() -> None:
+    if _marks is not None:
+        _marks.own, _marks.in_fork, _marks.turn = _forking.mark, True, threading.RLock()
+        _marks.way.take(_marks.own)
+        _marks.note(os.getpid(), _marks.own)

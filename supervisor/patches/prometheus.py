@@ -1,0 +1,97 @@
+"""Lets a new worker continue the [metrics](metrics.md) of the one that it replaces, yours included.
+
+Changes: It sets `ValueClass` and `MmapedDict` in `prometheus_client.values`, and uses private parts of histograms and
+of the collector for several processes.
+
+For: All processes of a supervisor.
+
+Why: The library names its files after pids, so each new worker would add files, and make the page slower.
+
+Without it: The page has only what is read from the database, and nothing that processes count.
+"""
+
+import os
+from bisect import bisect_right
+from collections.abc import Iterable
+from typing import Any
+
+from prometheus_client import Histogram, Metric, values
+from prometheus_client.mmap_dict import MmapedDict
+from prometheus_client.multiprocess import MultiProcessCollector
+
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
+
+
+class _Writer(str):
+    """The name of a writer. It equals only itself, so that prometheus_client opens its files again."""
+
+    __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __ne__(self, other: object) -> bool:
+        return self is not other
+
+
+_writer = _Writer()
+
+
+def write_as(writer: str, directory: str) -> None:
+    """Write all values of this process to the files of *writer*. Those of its forks are dropped."""
+    global _writer
+    if patch.on:
+        os.environ["PROMETHEUS_MULTIPROC_DIR"] = directory
+        values.MmapedDict = MmapedDict  # type: ignore[attr-defined]
+        _writer = _Writer(writer)
+    if patch.apply():
+        ours = values.ValueClass = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
+        patch.probe(lambda: values.ValueClass is ours)
+        os.register_at_fork(after_in_child=_drop_values)
+
+
+def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float]) -> None:
+    """Observe *amounts*, with one write for each bucket."""
+    child._sum.inc(sum(amounts))
+    amounts.sort()
+    buckets: list[Any] = child._buckets
+    below = 0
+    for place, bound in enumerate(bounds):
+        upto = bisect_right(amounts, bound, below)
+        if upto > below:
+            buckets[place].inc(upto - below)
+            below = upto
+        if below == len(amounts):
+            break
+    else:
+        buckets[len(bounds)].inc(len(amounts) - below)
+
+
+def accumulated(metrics: dict[str, Metric]) -> Iterable[Metric]:
+    """*metrics* from the files, with the counts and cumulative buckets of their histograms."""
+    return MultiProcessCollector._accumulate_metrics(metrics, True) if metrics else ()  # type: ignore[no-untyped-call]
+
+
+class _Nowhere:
+    """Replaces a mapped file in a process whose values are dropped."""
+
+    def __init__(self, filename: str) -> None:
+        self._values: dict[str, tuple[float, float]] = {}
+
+    def read_value(self, key: str) -> tuple[float, float]:
+        return self._values.get(key, (0.0, 0.0))
+
+    def write_value(self, key: str, value: float, timestamp: float) -> None:
+        self._values[key] = (value, timestamp)
+
+    def close(self) -> None: ...
+
+
+def _drop_values() -> None:
+    """Drop the values of a forked process until it calls `write_as`, as a worker does at once."""
+    global _writer
+    values.MmapedDict = _Nowhere  # type: ignore[attr-defined,assignment]
+    _writer = _Writer(_writer)

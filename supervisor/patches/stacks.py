@@ -1,0 +1,190 @@
+"""Reads [where a job is](debugging.md), for `supervisor jobs stack` and for the error of a job that has to stop.
+
+Changes: It only reads: frames, and private fields of tasks, futures and pools. If C code holds the interpreter,
+`faulthandler` writes the stacks at the real-time signal 59, unless you have a handler for that.
+
+For: A job that is asked about, times out or is cancelled. `supervisor try` also looks for a debugger's frames.
+
+Why: Python does not tell for whom a task or a thread works, nor what a coroutine awaits.
+
+Without it: There are no stacks, so timeouts are not grouped by their place.
+
+faulthandler writes only files, lines and names. So a worker calls each handler through a function that is named after a
+number, the mark of the call. The scoreboard says which job has which mark; no two calls have the same at once.
+"""
+
+import asyncio
+import gc
+import inspect
+import sys
+import threading
+import time
+import traceback
+import weakref
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextvars import Context
+from functools import partial
+from types import AsyncGeneratorType, FrameType, FunctionType
+from typing import Any, Final
+
+from supervisor.patches import Patch
+from supervisor.runtime import log
+
+DUMP_SIGNAL: Final = 59
+"""Nothing sends a real-time signal without having a handler for it. Libraries take the first and the last ones."""
+_PREFIX: Final = "job_with_mark_"
+_WAITING_FOR_THREADS: Final = ("concurrent.futures._base", "threading")
+_POOLS: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
+_OUTER_FRAMES: Final = 6
+
+patch = Patch(__name__)
+_no_collection: Final = threading.RLock()
+
+
+class MarkedCopies(dict[int, Callable[..., Any]]):
+    """Copies of one function by their marks. Each is made when it is first used."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __missing__(self, mark: int) -> Callable[..., Any]:
+        code = self._function.__code__.replace(co_name=f"{_PREFIX}{mark}")
+        copy = self[mark] = FunctionType(code, self._function.__globals__)
+        return copy
+
+
+def mark_of(function: str) -> int | None:
+    """The mark after which *function* is named; None if it has none."""
+    number = function.removeprefix(_PREFIX)
+    return int(number) if number != function and number.isdecimal() else None
+
+
+class Thread:
+    """A thread at one moment: its positions, and what shows whom it works for."""
+
+    def __init__(self, ident: int, innermost: FrameType) -> None:
+        walked = list(traceback.walk_stack(innermost))[::-1]
+        self.positions = [_position(frame, line) for frame, line in walked]
+        self.ident = ident
+        self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
+        self.owner = 0
+        """The id of the run whose context it was given."""
+        self.work = 0
+        """The id of the future that a pool completes with its result."""
+        self.awaits = {one for frame, _ in walked[-_OUTER_FRAMES:] for one in _waited_for_in(frame)}
+        for frame, _ in walked[:_OUTER_FRAMES]:
+            if frame.f_globals.get("__name__") in _POOLS and frame.f_code.co_name == "run":
+                local = frame.f_locals
+                item = local.get("self")
+                function = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]  # `task` since Python 3.14
+                function = function.func if isinstance(function, partial) else function
+                context = local.get("context", getattr(function, "__self__", None))
+                if isinstance(context, Context):
+                    self.owner = id(log.owner_in(context))
+                if isinstance(work := getattr(item, "future", None), Future):
+                    self.work = id(work)
+
+
+class Census:
+    """The threads and tasks of the process. Many jobs may time out at once, and they share one."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        self.loop = loop
+        self.threads = [Thread(*one) for one in current_frames().items()]
+        self.tasks: dict[int, list[weakref.ref[asyncio.Task[Any]]]] = {}
+        for task in asyncio.all_tasks(loop) if loop is not None else ():
+            context = next((one for one in gc.get_referents(task) if type(one) is Context), None)
+            if context is not None:
+                self.tasks.setdefault(id(log.owner_in(context)), []).append(weakref.ref(task))
+        self.taken_at = time.monotonic()
+
+
+def _position(frame: FrameType, line: int | None) -> tuple[str, int, str]:
+    return frame.f_code.co_filename, line or frame.f_code.co_firstlineno, frame.f_code.co_name
+
+
+def of_task(task: asyncio.Task[Any], driven: object) -> list[tuple[str, int, str]]:
+    """A task that runs at this moment has its frames in its thread, and a suspended one in its coroutines."""
+    frames = coroutine_frames(task.get_coro())
+    if getattr(task.get_coro(), "cr_running", False):
+        for innermost in current_frames().values():
+            walked = list(traceback.walk_stack(innermost))[::-1]
+            if (start := next((at for at, (one, _) in enumerate(walked) if one in frames[:1]), None)) is not None:
+                return [_position(*one) for one in walked[start:]]
+    frames += [one for one in coroutine_frames(driven) if one not in frames]  # by hand, so nothing names it as awaited
+    return [_position(frame, frame.f_lineno) for frame in frames]
+
+
+def work_awaited_by(task: asyncio.Task[Any]) -> Iterator[int]:
+    """The ids of the futures of pools whose end *task* waits for."""
+    return _work_behind(getattr(task, "_fut_waiter", None))
+
+
+def _work_behind(future: Any) -> Iterator[int]:
+    for child in getattr(future, "_children", ()):
+        yield from _work_behind(child)
+    for callback, _ in getattr(future, "_callbacks", None) or ():
+        name = getattr(callback, "__qualname__", "")
+        if name.startswith("shield.") and (inner := inspect.getclosurevars(callback).nonlocals.get("inner")):
+            yield from _work_behind(inner) if inner is not future else ()
+        elif name.startswith("_chain_future.") and (work := inspect.getclosurevars(callback).nonlocals.get("source")):
+            yield id(work)
+
+
+def _waited_for_in(frame: FrameType) -> Iterator[int]:
+    """The ids of the futures, and the numbers of the threads, for which *frame* waits."""
+    if frame.f_globals.get("__name__") not in _WAITING_FOR_THREADS:
+        return
+    name = frame.f_code.co_name
+    if name == "join":
+        yield frame.f_locals["self"].ident
+    elif name in ("result", "exception"):
+        yield id(frame.f_locals.get("self") or frame)
+    elif name in ("wait", "as_completed", "result_iterator"):
+        futures = frame.f_locals.get("fs")
+        yield from map(id, list(futures)) if isinstance(futures, list | set) else ()
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread.
+
+    Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
+    thread run that starts or ends, both wait for ever.
+    """
+    with _no_collection:
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return sys._current_frames()
+        finally:
+            if collects:
+                gc.enable()
+
+
+def coroutine_frames(coroutine: Any) -> list[FrameType]:
+    """The frames of the suspended *coroutine* and of those that it awaits, the innermost last."""
+    return [frame for link in awaited_chain(coroutine) if (frame := frame_of(link)) is not None]
+
+
+def awaited_chain(link: Any) -> Iterator[Any]:
+    """A suspended coroutine, the one that it awaits, and so on."""
+    while link is not None:
+        if type(link).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
+            link = next((one for one in gc.get_referents(link) if frame_of(one) is not None), None)
+            continue
+        yield link
+        if isinstance(link, AsyncGeneratorType):
+            link = link.ag_await
+        else:
+            link = getattr(link, "cr_await", None) or getattr(link, "gi_yieldfrom", None)
+
+
+def frame_of(link: Any) -> FrameType | None:
+    return getattr(link, "cr_frame", None) or getattr(link, "ag_frame", None) or getattr(link, "gi_frame", None)
+
+
+def in_debugger() -> bool:
+    """Whether a thread is at the prompt of a debugger."""
+    stacks = map(traceback.walk_stack, current_frames().values() if patch.on else ())
+    return any(frame.f_globals.get("__name__") == "bdb" for stack in stacks for frame, _ in stack)

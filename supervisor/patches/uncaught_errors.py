@@ -1,0 +1,43 @@
+"""Logs warnings, and the uncaught errors of threads and finalizers.
+
+Changes: It sets the hooks `threading.excepthook`, `sys.unraisablehook` and `warnings.showwarning`, unless you have.
+
+For: Every worker.
+
+Why: Python offers these hooks for this purpose, but has only one of each.
+
+Without it: Python prints them to stderr, on several lines and with any passwords in them.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import warnings
+
+from supervisor.patches import Patch
+from supervisor.runtime.log import get_logger
+
+patch = Patch(__name__)
+log = get_logger("python")
+
+
+def install() -> None:
+    """Set the hooks that are still Python's own."""
+    if patch.apply():
+        if threading.excepthook is threading.__excepthook__:
+            threading.excepthook = _in_thread
+        if sys.unraisablehook is sys.__unraisablehook__:
+            sys.unraisablehook = _unraisable
+        if getattr(warnings.showwarning, "__module__", None) in ("warnings", "_py_warnings"):
+            logging.captureWarnings(True)
+
+
+def _in_thread(args: threading.ExceptHookArgs) -> None:
+    if args.exc_type is not SystemExit:
+        log.error("thread.failed", thread=args.thread.name if args.thread else None, exc_info=args.exc_value)
+
+
+def _unraisable(args: sys.UnraisableHookArgs) -> None:
+    log.error("error.unraisable", where=args.err_msg or repr(args.object), exc_info=args.exc_value)

@@ -1,0 +1,156 @@
+"""Leads what the application logs into the log of the service, after the application has had its say.
+
+    logging    --> its levels, filters and formatters --+--> the fields of a line (log.py)
+    structlog  --> its level and processors ------------+
+
+Always true: only the last step is replaced, the writing to stdout or stderr. That would block, and show passwords.
+"""
+
+import contextlib
+import io
+import json
+import logging
+import os
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+Write = Callable[[dict[str, Any]], None]
+
+_NOT_EXTRA: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+_PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
+_LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
+_LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
+
+
+class Sink:
+    """The logger behind structlog's processors. Each method is named after a level."""
+
+    def __init__(self, write: Write, name: str = "", *_: object) -> None:
+        self._write = write
+        self.name = name
+
+    def __getattr__(self, method: str) -> Callable[..., None]:
+        if (level := _LEVELS.get(method, method)).upper() not in logging.getLevelNamesMapping():
+            raise AttributeError(method)
+        return partial(self._line, level)
+
+    def _line(self, level: str, text: str | bytes | None = None, /, **fields: Any) -> None:
+        self._write({**(fields if text is None else _fields_in(text)), "level": level, "logger": self.name})
+
+
+def adopt_structlog(write: Write) -> None:
+    """Call *write* with what structlog would print."""
+    config = structlog.get_config()
+    factory, processors = config["logger_factory"], config["processors"]
+    if type(factory) in _PRINTING and all(file is None or _is_terminal(file) for file in vars(factory).values()):
+        kept = [one for one in processors if type(one) not in _LAYOUTS or one is not processors[-1]]
+        structlog.configure(processors=kept, logger_factory=partial(Sink, write))
+
+
+def adopt_root_logger(write: Write, least: int) -> None:
+    """Call *write* with the records of the root logger, from the level *least* on."""
+    root = logging.getLogger()
+    ours = next((one for one in root.handlers if isinstance(one, _Records)), None) or _Records(write)
+    for handler in [one for one in root.handlers if _is_terminal(getattr(one, "stream", None))]:
+        root.removeHandler(handler)
+        ours.terminals.append(handler)
+    # An application that has set up no output and no level has left the level to us.
+    if root.level == ours.level and not ours.terminals and not any(map(_has_output, root.handlers)):
+        root.setLevel(least)
+    ours.setLevel(least)
+    others = [one for one in root.handlers if one is not ours]
+    # A filter may change the record, so it has to come first.
+    root.handlers[:] = sorted([ours, *others], key=lambda one: one is ours or not one.filters)
+
+
+class _Records(logging.Handler):
+    """Our handler on the root logger. It stands for `terminals`, the application's handlers for stdout and stderr."""
+
+    def __init__(self, write: Write) -> None:
+        super().__init__(logging.WARNING)
+        self._write = write
+        self.terminals: list[logging.Handler] = []
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """It takes no lock, so that a signal handler may log."""
+        for handler in self.terminals or (None,):
+            if (passed := _passed(handler, record)) and (passed := _passed(self, passed)):
+                try:
+                    fields = self._fields(passed, handler)
+                except Exception as error:  # the caller must not fail, and what was to be hidden must not show
+                    fields = {"event": "log.failed", "error": type(error).__name__}
+                if fields:
+                    self._write({**fields, "level": passed.levelname.lower(), "logger": passed.name})
+                    return True
+        return False
+
+    def _fields(self, record: logging.LogRecord, terminal: logging.Handler | None) -> dict[str, Any]:
+        if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
+            return _fields_in(_written_by(terminal, record))
+        for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record))]:
+            if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # not only a layout
+                return _fields_in(handler.format(record))
+        fields: dict[str, Any] = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
+        try:
+            fields["event"] = record.getMessage()
+        except Exception as error:
+            fields |= {"event": record.msg, "args": record.args, "not_formatted": type(error).__name__}
+        if record.exc_text:
+            fields["exception"] = record.exc_text
+        elif record.exc_info:
+            fields["exc_info"] = record.exc_info
+        if record.stack_info:
+            fields["stack"] = record.stack_info
+        return fields
+
+
+def _passed(handler: logging.Handler | None, record: logging.LogRecord) -> logging.LogRecord | None:
+    """*record* as the level and the filters of *handler* leave it."""
+    answer: object = handler is None or (record.levelno >= handler.level and handler.filter(record))
+    return answer if isinstance(answer, logging.LogRecord) else record if answer else None
+
+
+def _written_by(handler: "logging.StreamHandler[Any]", record: logging.LogRecord) -> str:
+    """What a handler of the application's own class writes. Such a class may hide things in `emit`."""
+    if "stream" not in vars(handler):  # it cannot be given another
+        return handler.format(record)
+    with handler.lock or contextlib.nullcontext():
+        before = handler.setStream(text := io.StringIO())
+        try:
+            handler.emit(record)
+        finally:
+            handler.setStream(before)
+    return text.getvalue().removesuffix(handler.terminator)
+
+
+def _fields_in(text: str | bytes) -> dict[str, Any]:
+    """The fields of a line that the application has rendered: those of a JSON object, or else the text as the event."""
+    with contextlib.suppress(ValueError):
+        if isinstance(fields := json.loads(text), dict):
+            return {"event": fields.get("message", ""), **fields}
+    return {"event": text.decode(errors="replace") if isinstance(text, bytes) else text} if text else {}
+
+
+def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent
+
+
+def _has_output(handler: logging.Handler) -> bool:
+    if isinstance(handler, logging.FileHandler):
+        return handler.baseFilename != os.devnull
+    return _is_terminal(getattr(handler, "stream", None))
+
+
+def _is_terminal(stream: Any) -> bool:
+    """Whether *stream* is stdout or stderr."""
+    try:
+        return stream is not None and (stream in (sys.stdout, sys.stderr) or stream.fileno() in (1, 2))
+    except (AttributeError, OSError, ValueError):  # the stream has no descriptor, or it is closed
+        return False

@@ -1,0 +1,215 @@
+"""What is the application's stays the application's, and each patch can be switched off."""
+
+import json
+import signal
+
+import pytest
+
+from supervisor.runtime import exit_codes
+from tests.process.test_own_state import application
+from tests.process.test_programs import runs, until
+from tests.support import proc
+from tests.support.jobs import enqueue, job
+from tests.support.waiting import wait_until
+
+LOOK = """
+import json
+
+@handler("look", max_attempts=1)
+def looking() -> None:
+    (HERE / "seen").write_text(json.dumps(look()))
+"""
+
+
+@pytest.fixture
+def look(db, service, tmp_path):
+    """Start a service without other handlers than those of *code*. Returns it, and what `look()` returns in a job."""
+
+    def begin(code, env=None, **settings):
+        options = application(tmp_path, code)
+        with (tmp_path / "shop.py").open("a") as file:
+            file.write(LOOK)
+        one = service(processes=1, handlers="shop", env=options["env"] | (env or {}), **settings)
+        [job_id] = enqueue(db, "look")
+        wait_until(lambda: job(db, job_id)["status"] in ("done", "dead"), 60)
+        assert job(db, job_id)["last_error"] is None
+        return one, json.loads((tmp_path / "seen").read_text())
+
+    return begin
+
+
+REPLACED = """
+    import functools, os, sys, time, types, supervisor
+
+    def ours(value):
+        value = value.func if type(value) is functools.partial else value
+        return type(value) in (types.FunctionType, types.MethodType) and (
+            getattr(value, "__globals__", {}).get("__name__", "").startswith("supervisor.")
+        )
+
+    def look():
+        modules = {name: one for name, one in sys.modules.items() if name.split(".")[0] in sys.stdlib_module_names}
+        classes = {
+            f"{name}.{key}": one for name, module in modules.items() for key, one in vars(module).items()
+            if isinstance(one, type) and one.__module__ == name
+        }
+        owners = modules | classes
+        return sorted(f"{name}.{key}" for name in owners for key, one in vars(owners[name]).items() if ours(one))
+
+    @handler("hang", timeout=0.2, max_attempts=1)
+    def hang() -> None:
+        time.sleep(300)
+
+    @handler("crash")
+    def crash() -> None:
+        if not (HERE / "crashed").exists():
+            (HERE / "crashed").touch()
+            os.kill(os.getpid(), 9)
+"""
+
+
+def test_without_a_job_only_the_starts_of_programs_are_wrapped_and_two_hooks_set(look):
+    one, seen = look(REPLACED)
+    assert seen == [
+        *("multiprocessing.util.spawnv_passfds", "os.posix_spawn", "os.system"),
+        *("subprocess.Popen.wait", "subprocess._fork_exec", "sys.unraisablehook", "threading.excepthook"),
+    ]
+    assert one.events("patch.broken") == []
+
+
+def test_with_all_patches_off_jobs_run_time_out_and_survive_a_crash(db, look):
+    one, seen = look(REPLACED, patches_off="all", kill_after_s=0.2, retry_base_s=0.01)
+    assert seen == []
+    until(db, *enqueue(db, "crash"), "done")
+    [hung] = enqueue(db, "hang")
+    until(db, hung, "dead")
+    assert job(db, hung)["last_error"].startswith("timeout")
+    assert one.stop() == exit_codes.OK
+
+
+def test_a_patch_that_a_start_hook_breaks_is_named(look):
+    one, _ = look("""
+        import os, posix
+
+        look = dict
+
+        @on_worker_start
+        def neighbour() -> None:
+            os.system = posix.system
+    """)
+    assert one.wait_event("patch.broken")["patch"] == "programs"
+
+
+def test_wrappers_take_what_their_functions_take(look):
+    _, seen = look("""
+        import os, pickle, shutil, subprocess
+
+        def look():
+            os.putenv("CODE", "5")
+            functions = [os.system, os.posix_spawn, os.chdir, subprocess.Popen.wait]
+            return [
+                os.system(Path(shutil.which("false"))), os.system(command=b"exit $CODE"),
+                subprocess.Popen.wait(self=subprocess.Popen("true"), timeout=60),
+                pickle.loads(pickle.dumps(functions)) == functions,
+            ]
+    """)
+    assert seen == [1 << 8, 5 << 8, 0, True]
+
+
+def test_signals_hooks_and_seeds_stay(look):
+    _, seen = look("""
+        import ctypes, numpy.random, random, signal, sys, threading
+
+        libc = ctypes.CDLL(None)
+        IN_C = (signal.SIGURG, signal.SIGUSR2, 59)
+        for number in IN_C:
+            libc.signal(number, libc.srand)
+        signal.signal(signal.SIGHUP, print)
+        threading.excepthook = sys.unraisablehook = print
+        numpy.random.seed(7)
+
+        @on_worker_start
+        def seed() -> None:
+            random.seed(7)
+
+        def handled(number):
+            libc.srand(number)
+            expected = libc.rand()
+            signal.raise_signal(number)
+            return libc.rand() == expected
+
+        def look():
+            return {
+                **{int(number): handled(number) for number in IN_C},
+                "hooks": signal.getsignal(signal.SIGHUP) is threading.excepthook is sys.unraisablehook is print,
+                "numpy": numpy.random.random() == numpy.random.RandomState(7).random(),
+                "random": random.random() == random.Random(7).random(),
+            }
+    """)
+    assert all(seen.values()), seen
+
+
+@pytest.mark.parametrize("when", ["import", "import in the worker", "start hook"])
+def test_what_the_application_hides_reaches_neither_the_log_nor_the_database(db, look, when):
+    one, _ = look(f"""
+        import logging, socket, structlog
+
+        class Hiding(logging.Formatter):
+            def format(self, record):
+                return super().format(record).replace("hush", "[gone]")
+
+        def set_up() -> None:
+            console = logging.StreamHandler()
+            console.setFormatter(Hiding())
+            logging.basicConfig(level="INFO", handlers=[console], force={when == "start hook"})
+            hide = lambda _, __, line: line | dict(pin="[gone]")
+            structlog.configure([hide, structlog.processors.JSONRenderer()])
+
+        on_worker_start(set_up) if {when == "start hook"} else set_up()
+        unshared = {when == "import in the worker"} and socket.socketpair()
+
+        def look():
+            logging.getLogger("shop").info("pin %s", "hush")
+            structlog.get_logger().info("paid", pin="hush")
+    """)
+    assert one.stop() == exit_codes.OK
+    assert [line["job_id"] for line in one.events("pin [gone]")] == [1]
+    assert [(line["job_id"], line["pin"]) for line in one.events("paid")] == [(1, "[gone]")]
+    assert "pin" not in one.wait_event("worker.draining")
+    kept = str(db.rows("select * from supervisor.run_log"))
+    assert (kept.count("[gone]"), "hush" in kept) == (2, False)
+
+
+@pytest.mark.parametrize(("release", "method", "left"), [("0.2", "forkserver", 2), ("0.3", None, 1)])
+def test_a_program_in_a_session_of_its_own_outlives_the_worker(look, release, method, left):
+    code = """
+        import multiprocessing
+        from subprocess import DEVNULL, Popen, check_output
+
+        def look():
+            leader = Popen(["sleep", "300"], start_new_session=True, stdout=DEVNULL, stderr=DEVNULL).pid
+            orphan = int(check_output("sleep 300 > /dev/null 2>&1 & echo $!", shell=True, start_new_session=True))
+            return multiprocessing.get_start_method(allow_none=True), [leader, orphan, Popen(["sleep", "300"]).pid]
+    """
+    one, (chosen, pids) = look(code, env={"SUPERVISOR_AS_RELEASE": release})
+    try:
+        assert one.stop() == exit_codes.OK
+        assert (chosen, list(filter(runs, pids))) == (method, pids[:left])
+    finally:
+        for pid in filter(runs, pids):
+            proc.kill(pid, signal.SIGKILL)
+
+
+def test_gevent_may_patch_in_the_views_of_django(look, tmp_path):
+    (tmp_path / "urls.py").write_text("from gevent import monkey\nmonkey.patch_all()\nurlpatterns = []")
+    _, seen = look("""
+        import sys
+        from django.conf import settings
+
+        settings.configure(ROOT_URLCONF="urls")
+        import supervisor.django.handlers
+
+        def look():
+            return sys.modules["urls"].monkey.is_module_patched("socket")
+    """)
+    assert seen is False

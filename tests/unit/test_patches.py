@@ -1,0 +1,126 @@
+"""Only declared patches change another package, or look at frames, bytecode or the heap."""
+
+import ast
+import functools
+import types
+from pathlib import Path
+
+import pytest
+
+from supervisor import patches
+from supervisor.errors import SettingsInvalid
+from supervisor.settings import Settings
+
+PACKAGE = Path(patches.__file__).parents[1]
+DECLARED = (PACKAGE / "patches", PACKAGE / "durable" / "inferred")
+PENDING = (
+    "adapters/watching.py",
+    "django/nesting.py",
+    "durable/branches/ending.py",
+    "durable/calls/transaction.py",
+    "durable/values/stored_classes.py",
+)
+LOOKS = {
+    *("_getframe", "_current_frames", "currentframe", "walk_stack", "extract_stack", "getouterframes", "get_stack"),
+    *("f_back", "f_locals", "f_globals", "f_lasti", "cr_frame", "gi_frame", "ag_frame", "settrace", "setprofile"),
+    *("co_code", "co_consts", "co_names", "get_objects", "get_referents", "get_referrers", "pythonapi"),
+    *("dis", "opcode", "inspect.stack", "sys.monitoring"),
+}
+SETTINGS = ("os.environ", "sys.path", "sys.argv", "sys.dont_write_bytecode", "tempfile.tempdir")
+"""Variables that Python offers to be set."""
+
+
+def reaches(source):
+    """The lines of *source* that belong into a patch."""
+    nodes = list(ast.walk(ast.parse(source)))
+    foreign, found = set(), set()
+
+    def is_foreign(node):
+        match node:
+            case ast.Attribute(value=inner) | ast.Subscript(value=inner):
+                return ast.unparse(node) not in SETTINGS and is_foreign(inner)
+            case ast.Call(func=ast.Name("vars" | "getattr"), args=[inner, *_]):
+                return is_foreign(inner)
+            case ast.Call(func=ast.Name("cast"), args=[_, inner]):
+                return is_foreign(inner)
+            case ast.Call(func=called):
+                return ast.unparse(called).endswith(("import_module", "sys.modules.get"))
+        return isinstance(node, ast.Name) and node.id in foreign
+
+    for node in nodes:
+        for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
+            module = getattr(node, "module", None) or alias.name
+            if module.partition(".")[0] != "supervisor":
+                foreign.add(alias.asname or alias.name.partition(".")[0])
+                if LOOKS & {module, alias.name, f"{module}.{alias.name}"}:
+                    found.add(node.lineno)
+    for node in nodes:
+        match node:
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)) | ast.NamedExpr(ast.Name(name)):
+                if is_foreign(node.value):
+                    foreign.add(name)
+    for node in nodes:
+        match node:
+            case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+                wrong = is_foreign(node)
+            case ast.Attribute(attr=name):
+                wrong = name in LOOKS or ast.unparse(node) in LOOKS
+            case ast.Call(ast.Name("getattr"), [_, ast.Constant(name), *_]):
+                wrong = name in LOOKS
+            case ast.Call(ast.Name("setattr" | "delattr"), [owner, *_]) | ast.Call(ast.Attribute(owner, "update")):
+                wrong = is_foreign(owner)
+            case _:
+                wrong = False
+        if wrong:
+            found.add(node.lineno)
+    return sorted(found)
+
+
+def test_no_other_code_changes_a_package_or_looks_at_frames():
+    found = [
+        f"{path.relative_to(PACKAGE)}:{line}: {path.read_text().splitlines()[line - 1].strip()}"
+        for path in sorted(PACKAGE.rglob("*.py"))
+        if not any(map(path.is_relative_to, DECLARED)) and not str(path).endswith(PENDING)
+        for line in reaches(path.read_text())
+    ]
+    assert not found, "use a public interface, or declare a patch:\n" + "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import os; os.chdir, other = 1, 2",
+        "from threading import Thread as T; T.start = 1",
+        "import subprocess; popen: Any = subprocess.Popen; popen.wait = 1",
+        "import os; vars(os)['system'] = 1",
+        "import os; vars(os).update(system=1)",
+        "import os.path; setattr(os.path, 'join', 1)",
+        "import sys; sys.modules['rich'] = None",
+        "import sys; numpy = sys.modules.get('numpy'); del numpy.seed",
+        "import sys; sys._getframe()",
+        "from inspect import stack",
+        "from dis import Bytecode",
+        "getattr(coroutine, 'cr_frame', None)",
+        "function.__code__.co_code",
+    ],
+)
+def test_each_way_is_found(source):
+    assert reaches(source) == [1]
+
+
+def test_a_misspelt_switch_is_refused_with_the_names():
+    with pytest.raises(SettingsInvalid, match=r"no patch is named 'program'.*programs"):
+        Settings.load(patches_off="seeds,program")
+
+
+def test_a_wrapper_of_a_neighbour_is_no_fault_and_stays():
+    patch, library = patches.Patch("example"), types.SimpleNamespace(first=abs, second=abs)
+    for name in vars(library):
+        patch.wrap(library, name, lambda plain, number: plain(number) + 1)
+    ours = library.first
+    library.first = abs
+    assert not patch.works()
+    library.first = theirs = functools.wraps(ours)(lambda number: ours(number) * 2)
+    assert patch.works()
+    patch.unwrap()
+    assert (library.first, library.second) == (theirs, abs)
