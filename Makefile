@@ -19,6 +19,7 @@ help: ## Show this list
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
 	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
+	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
@@ -68,6 +69,11 @@ lowest:
 portable:
 	@sh scripts/venv.sh dev
 	@sh scripts/portable.sh $(ARGS)
+
+.PHONY: neighbours
+neighbours:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m pytest -n 2 tests/neighbours/matrix.py $(ARGS)
 
 .PHONY: debezium debezium-download
 debezium: debezium-download

@@ -1,7 +1,6 @@
 """The tests of Django pass on each supported release. Those that this run does not have get an environment each."""
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Final
@@ -11,8 +10,7 @@ import pytest
 
 from bench.peers.env import python_for
 from tests.django.test_tests_of_django import source
-from tests.support.packages import CONSTRAINTS, ROOT, TOOLS, run
-from tests.support.tools import missing
+from tests.support.packages import CONSTRAINTS, ROOT, TOOLS, python_of, run
 
 RELEASES: Final = [release for release in ("5.2", "6.0", "6.1") if not django.__version__.startswith(f"{release}.")]
 FOR_TESTS: Final = (
@@ -23,26 +21,9 @@ FILES: Final = ("tests/django", "tests/adapters/test_django.py", f"--ignore={__f
 
 
 @pytest.fixture(scope="module")
-def python(tmp_path_factory: pytest.TempPathFactory) -> str:
+def python() -> str:
     """A Python for Django 6: one that is installed, or else that of conda-forge."""
-    if found := python_for((3, 12)):
-        return found
-    if not (conda := shutil.which("micromamba")):
-        missing("Django 6 needs Python 3.12 or newer: install one, or micromamba to fetch it")
-    place = tmp_path_factory.mktemp("conda") / "python"
-    run(
-        conda,
-        "create",
-        "--quiet",
-        "--yes",
-        "--prefix",
-        place,
-        "--override-channels",
-        "-c",
-        "conda-forge",
-        "python=3.12",
-    )
-    return str(place / "bin/python")
+    return python_for((3, 12)) or python_of("3.12")
 
 
 @pytest.mark.timeout(900)

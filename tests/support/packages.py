@@ -17,7 +17,7 @@ from typing import Final
 
 from tests.support import once
 from tests.support.sizes import FULL
-from tests.support.tools import require
+from tests.support.tools import missing, require
 
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
@@ -40,6 +40,19 @@ def run(*words: object, cwd: Path = ROOT) -> str:
 def wheel() -> Path:
     [built] = once.made("wheel", lambda place: run(TOOLS / "uv", "build", "--wheel", "--out-dir", place)).glob("*.whl")
     return built
+
+
+def python_of(version: str) -> str:
+    """A Python of this version, such as "3.14": one on the path, or else that of conda-forge."""
+    found = shutil.which(f"python{version}")
+    if found and subprocess.run([found, "-V"], capture_output=True).returncode == 0:  # a shim of pyenv may fail
+        return found
+    if not (conda := shutil.which("micromamba")):
+        missing(f"this needs Python {version}: install it, or micromamba to fetch it")
+    words = (conda, "create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", f"python={version}")
+    prefix = once.directory() / f"python-{version}"  # it cannot be moved afterwards
+    once.made(f"has-python-{version}", lambda _: run(*words, "--prefix", prefix))
+    return str(prefix / "bin/python")
 
 
 def beside(requirement: str) -> Path:

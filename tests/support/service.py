@@ -59,6 +59,7 @@ class Service:
         log_bytes_per_s: int | None = None,
         env: dict[str, str] | None = None,
         root: Path = ROOT,
+        python: str = sys.executable,
         arguments: Sequence[str] = (),
         under: Sequence[str] = (),
         roles: str | None = None,
@@ -81,6 +82,7 @@ class Service:
         self.noise: list[str] = []
         self._log_bytes_per_s = log_bytes_per_s
         self._root = root
+        self._python = python
         self._arguments = arguments
         self._under = under or without_linux.if_asked()
         self._changed = threading.Condition()
@@ -128,7 +130,7 @@ class Service:
     def start(self) -> None:
         self._stdout = tempfile.TemporaryFile()  # noqa: SIM115 - close() closes it
         self._process = warm.Popen(
-            [*self._under, sys.executable, "-m", "supervisor", "run", *self._arguments],
+            [*self._under, self._python, "-m", "supervisor", "run", *self._arguments],
             cwd=self._root,
             env=self.env,
             stdin=subprocess.DEVNULL,

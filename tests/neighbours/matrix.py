@@ -1,0 +1,32 @@
+"""Each neighbour in each order, on two Pythons with the installed wheel. Only `make neighbours` runs this."""
+
+import itertools
+
+import pytest
+
+from tests.neighbours.comparison import ORDERS, compare
+from tests.support import once
+from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run, wheel
+
+NEIGHBOURS = ("sentry", "opentelemetry", "ddtrace", "gevent", "coverage", "anyio", "loguru", "structlog", "eager")
+LIBRARIES = (
+    *("anyio", "coverage", "ddtrace", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
+    *("opentelemetry-instrumentation-asyncio", "opentelemetry-instrumentation-threading"),
+)
+CASES = [case for case in itertools.product(("3.11", "3.14"), NEIGHBOURS) if case != ("3.11", "eager")]
+
+
+def installed(version):
+    def install(place):
+        run(TOOLS / "uv", "venv", "--no-project", "--python", python_of(version), place)
+        run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", CONSTRAINTS, wheel(), *LIBRARIES)
+
+    return str(once.made(f"neighbours-{version}", install) / "bin/python")
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("files", ["source", "pyc"])
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize(("version", "neighbour"), CASES)
+def test_the_effects_are_those_of_plain_python(db, tmp_path, version, neighbour, order, files):
+    compare(db, tmp_path, neighbour, order, python=installed(version), compiled=files == "pyc")

@@ -1,0 +1,1 @@
+"""The application that is compared. It is copied, and imported as `shop`."""
