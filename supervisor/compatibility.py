@@ -43,7 +43,12 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "step_in_transaction": Point("a step writes in a surrounding transaction", "it may", "the job is dead"),
     "session_engine": Point(
-        "`job_session` gets a `sessionmaker`", "its engine is ignored", "the settings of its engine apply"
+        "`job_session` or `job_atomic` meets another database, login or isolation level",
+        "the block goes on",
+        "it is refused",
+    ),
+    "session_state": Point(
+        "a block leaves a temporary table or a `SET`", "the run's next block can use it", "it ends with the block"
     ),
     "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
     "detached_program": Point(

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
@@ -45,15 +45,6 @@ TRANSACTION: Final = ("begin", "commit", ("rollback",))
 
 drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
 """The alias of the Django database whose job runs here without a worker, as in a test."""
-
-statement_check: Final[ContextVar[Callable[[Any, Any], None] | None]] = ContextVar("statement_check", default=None)
-"""Gets a psycopg connection and a statement before it is sent, and may refuse it (step_writes.py)."""
-
-
-def check_statement(conn: Any, statement: Any) -> None:
-    """Raise if the caller may not send *statement* on the psycopg connection *conn*."""
-    if (check := statement_check.get()) is not None:
-        check(conn, statement)
 
 
 class Adapter(ABC):

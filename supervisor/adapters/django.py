@@ -29,6 +29,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import SyncAdapter, drained_alias
+from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
@@ -36,6 +37,7 @@ from supervisor.patches.django_internals import allow_durable_in, connections_be
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
+    from supervisor.model.job import Job
 
 _IDENTITY: Final = "select current_database(), pg_postmaster_start_time()"
 
@@ -92,11 +94,11 @@ def _identity(conninfo: str) -> object:
 
 
 @contextmanager
-def own_transaction(alias: str, job_id: int, read_committed: bool) -> Iterator[Any]:
+def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]:
     """Run a transaction of Django, and yield the psycopg connection that it is on. The end of the block commits.
 
     Args:
-        job_id: The job that is to end in it.
+        job: The job that is to end in it.
         read_committed: Lower the isolation level to READ COMMITTED.
 
     Raises:
@@ -106,7 +108,7 @@ def own_transaction(alias: str, job_id: int, read_committed: bool) -> Iterator[A
     wrapper = connections[alias]
     if not wrapper.in_atomic_block and not wrapper.get_autocommit():
         raise NotExactlyOnce(
-            job_id,
+            job.id,
             f"autocommit is off for the database {alias!r}, so Django would not commit job_atomic",
             "Turn AUTOCOMMIT on in the settings of the workers",
         )
@@ -116,9 +118,9 @@ def own_transaction(alias: str, job_id: int, read_committed: bool) -> Iterator[A
             conn.fetch(Statement("set transaction isolation level read committed"))
         # A statement begins the transaction, so that further blocks are savepoints.
         [(level,)] = conn.fetch(Statement("select upper(current_setting('transaction_isolation'))"))
-        if level != "READ COMMITTED":
+        if level != "READ COMMITTED" and not is_tolerated(job.kind):
             raise NotExactlyOnce(
-                job_id,
+                job.id,
                 f"the database {alias!r} has the isolation level {level}, and a job can end only at READ COMMITTED",
                 "If the block is right at that level, use job_atomic(job, read_committed=True)",
             )

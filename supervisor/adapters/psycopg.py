@@ -17,11 +17,15 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
+from psycopg.abc import PQGen
 from psycopg.conninfo import make_conninfo
+from psycopg.errors import error_from_result
+from psycopg.generators import execute
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter, check_statement
+from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, keeps_session
+from supervisor.patches.connection_twin import open_blocks
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Rows
@@ -79,13 +83,23 @@ def address_of(conn: Connection[Any]) -> str:
     return make_conninfo(conn.info.dsn, password=conn.info.password or None)
 
 
-def setting_now(conn: Connection[Any] | AsyncConnection[Any], name: str) -> str:
-    """The value of a setting in the open transaction; empty if it has none, or *conn* is busy. It never awaits."""
+def raise_first(conn: Any, results: list[pq.abc.PGresult]) -> None:
+    """Raise the first error among the *results* that *conn* has got."""
+    for result in results:
+        if result.status == pq.ExecStatus.FATAL_ERROR:
+            raise error_from_result(result, encoding="utf-8" if conn.closed else conn.info.encoding)
+
+
+def noting(conn: Any, names: set[str], settings: dict[str, str]) -> PQGen[None]:
+    """Add those of *names* that *settings* lacks, each with its value: empty if it has none, or *conn* is busy."""
     session = conn.pgconn
-    if session.transaction_status != pq.TransactionStatus.INTRANS or session.pipeline_status != _NO_PIPELINE:
-        return ""
-    answer = session.exec_params(b"select current_setting($1, true)", [name.encode()])
-    return bytes(answer.get_value(0, 0) or b"").decode(conn.info.encoding) if answer.ntuples else ""
+    for name in names - settings.keys():
+        settings[name] = ""
+        if session.transaction_status == pq.TransactionStatus.INTRANS and session.pipeline_status == _NO_PIPELINE:
+            session.send_query_params(b"select current_setting($1, true)", [name.encode()])
+            answers = yield from execute(session)
+            raise_first(conn, answers)
+            settings[name] = bytes(answers[0].get_value(0, 0) or b"").decode(conn.info.encoding)
 
 
 def async_transaction(conn: AsyncConnection[Any]) -> AbstractAsyncContextManager[Any]:
@@ -97,16 +111,13 @@ class _Transaction(AsyncTransaction):
     """Older releases leave the block open if its start is cancelled. They then refuse each commit and rollback."""
 
     async def __aenter__(self) -> Self:
-        before = self._open_blocks()
+        before = open_blocks(self.connection)
         try:
             return await super().__aenter__()
         except BaseException as error:
-            if self._open_blocks() > before:
+            if open_blocks(self.connection) > before:
                 await self.__aexit__(type(error), error, error.__traceback__)
             raise
-
-    def _open_blocks(self) -> int:
-        return getattr(self.connection, "_num_transactions", 0)
 
 
 class PsycopgAdapter(SyncAdapter):
@@ -140,7 +151,6 @@ class PsycopgAdapter(SyncAdapter):
 
     def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
-        check_statement(self._conn, text)
         cursor = Cursor(self._conn, row_factory=tuple_row)
         cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
         try:
@@ -154,7 +164,6 @@ class PsycopgAdapter(SyncAdapter):
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
-                check_statement(conn, text)
                 with Cursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:
                         out.write(piece)
@@ -217,7 +226,6 @@ class PsycopgAsyncAdapter(AsyncAdapter):
 
     async def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
-        check_statement(self._conn, text)
         cursor = AsyncCursor(self._conn, row_factory=tuple_row)
         await cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
         try:
@@ -231,7 +239,6 @@ class PsycopgAsyncAdapter(AsyncAdapter):
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
-                check_statement(conn, text)
                 async with AsyncCursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
                     for piece in pieces:
                         await out.write(piece)
@@ -261,6 +268,11 @@ class PsycopgAsyncAdapter(AsyncAdapter):
             await AsyncCursor(self._conn).execute("select", prepare=False)
         async with async_transaction(self._conn):
             yield
+
+
+def none_for_cursor(value: object) -> object:
+    """*value*, unless it is a cursor without rows, as `lambda conn: conn.execute("insert ...")` returns."""
+    return None if isinstance(value, Cursor | AsyncCursor) and _has_no_rows(value) else value
 
 
 def _has_no_rows(cursor: Cursor[Any] | AsyncCursor[Any]) -> bool:

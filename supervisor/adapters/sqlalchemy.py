@@ -89,7 +89,10 @@ def _usable(conn: Any, sync: Any) -> Any:
 
 def _commits_by_text(sync: Any) -> bool:
     """Whether SQLAlchemy 1.4 commits only what looks like a write. It would roll back our calls of functions."""
-    return not sync.in_transaction() and bool(sync.autocommit if hasattr(sync, "get_bind") else not sync._is_future)
+    # Only a connection in the style of release 2 can commit by itself.
+    return not sync.in_transaction() and bool(
+        sync.autocommit if hasattr(sync, "get_bind") else not hasattr(sync, "commit")
+    )
 
 
 class SqlAlchemyAdapter(SyncAdapter):

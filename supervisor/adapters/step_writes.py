@@ -1,36 +1,45 @@
-"""Keeps the function of a step from writing in a transaction that was open before the step began.
+"""Notices that the function of a step has written in a transaction that was open before the step began.
 
 The step is stored at once, on another connection. If that transaction rolled back later, the writes would be gone, and
 no later run would make them again.
 
-    the job's connection     its cursors, and the adapter that enqueues on it, show each statement first
-    a session on it          also tells whether it has changes that it has not sent yet
-    atomic() of Django       an execute wrapper shows each statement first
+PostgreSQL is asked what the transaction has written: when the step begins to use the connection, and again when anybody
+else uses it or the step ends. A step that does not use the connection costs no statement.
 
-Always true: a step that was refused fails, even if its function catches the error. It may read, and write elsewhere.
+Always true: such a step fails, whatever its function catches. It may read, lock rows, and write elsewhere.
 
-Elsewhere: which statements write (writes.py); calling the function (durable/calls/step.py).
+Elsewhere: calling the function (durable/calls/step.py).
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from supervisor.adapters.base import check_statement, statement_check
-from supervisor.adapters.watching import watched
-from supervisor.adapters.writes import text_of, writes
-from supervisor.errors import InvalidStep
+from psycopg import pq
+from psycopg.generators import execute
 
-_OUR_WRITES: Final = re.compile(r"\.(enqueue|publish|signal|try_send|send)\w*\(")
-_REASON: Final = (
+from supervisor.adapters.psycopg import adapt, raise_first
+from supervisor.model.steps import inside_step
+from supervisor.patches.sql_text import text_of, writes
+from supervisor.patches.statement_hook import Sending, watched
+
+REASON: Final = (
     "its function writes in a transaction that began before the step (job_atomic, job_session, job.transaction or "
     "atomic). A rollback would undo the writes, but not the step. Use job.step_transaction, or move the step out of "
     "the block"
 )
+# The lasting tables that the transaction has locked for a change, and the rows that it has changed in them.
+_WRITTEN: Final = b"""
+select count(*) || ' ' || coalesce(sum(pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
+                                       + pg_stat_get_xact_tuples_deleted(c.oid)), 0)
+  from pg_catalog.pg_locks l left join pg_catalog.pg_class c on c.oid = l.relation
+ where l.pid = pg_backend_pid() and l.locktype = 'relation' and l.mode not in ('AccessShareLock', 'RowShareLock')
+   and coalesce(c.relkind not in ('S', 'i', 'I') and c.relpersistence <> 't', pg_my_temp_schema() = 0)
+"""
 
 
 class Buffer(Protocol):
@@ -41,68 +50,107 @@ class Buffer(Protocol):
         """Whether it is sending its changes. They may be older than the step."""
         ...
 
-    def unchanged(self, refuse: Callable[[], None]) -> AbstractContextManager[None]:
-        """Call *refuse* if it has got further changes: before it sends them, and at the end."""
+    def unchanged(self, changed: Callable[[], None]) -> AbstractContextManager[None]:
+        """Call *changed* if it has got further changes: before it sends them, and at the end."""
         ...
 
 
 buffers: Final[WeakKeyDictionary[Any, Buffer]] = WeakKeyDictionary()  # by psycopg connection
 
 
-@contextmanager
-def refused(kind: str, step: str, conn: Any, of_django: Iterable[Any]) -> Iterator[None]:
-    """Raise InvalidStep if the block writes on the psycopg connection *conn*, or on one *of_django*.
+class StepWrites:
+    """Surrounds the function of the present step, by `with` or `async with`.
 
-    *conn* may be None.
+    Args:
+        conn: The psycopg connection of the job's transaction, or None.
+        of_django: The connections of Django that are in a transaction.
+        refuse: Is called at the end if the function has written on one of them.
     """
-    watch = _Watch(InvalidStep(kind, step, _REASON), conn)
-    try:
-        with ExitStack() as stack:
-            for wrapper in of_django:
-                stack.enter_context(wrapper.execute_wrapper(watch.for_django))
-            if conn is not None:
-                stack.enter_context(_watching(conn, watch))
-                if (buffer := buffers.get(conn)) is not None:
-                    stack.enter_context(buffer.unchanged(watch.refuse))
-            yield
-    except Exception:
-        if not watch.has_refused:
-            raise
-    if watch.has_refused:
-        raise watch.error
 
+    def __init__(self, conn: Any, of_django: Iterable[Any], refuse: Callable[[], None]) -> None:
+        self._refuse = refuse
+        self._wrote = False
+        self._of_django = list(of_django)
+        drivers = {conn, *(one.connection for one in self._of_django)}
+        self._meters = [_Meter(one, self._has_written) for one in drivers if adapt(one) is not None]
+        self._open = ExitStack()
 
-class _Watch:
-    def __init__(self, error: InvalidStep, conn: Any) -> None:
-        self.error = error
-        self.conn = conn
-        self.has_refused = False
+    def __enter__(self) -> None:
+        for meter in self._meters:
+            self._open.enter_context(watched(meter.conn, meter.watch))
+            if (buffer := buffers.get(meter.conn)) is not None:
+                self._open.enter_context(buffer.unchanged(self._has_written))
+        for wrapper in self._of_django:
+            if adapt(wrapper.connection) is None:
+                self._open.enter_context(wrapper.execute_wrapper(self._of_another_make))
 
-    def refuse(self) -> None:
-        self.has_refused = True
-        raise self.error
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        is_stopped = not isinstance(error, Exception | None)
+        with self._open:
+            for meter in () if is_stopped else self._meters:
+                meter.end()
+        if self._wrote and not is_stopped:
+            try:
+                self._refuse()
+            except Exception:
+                for wrapper in self._of_django:  # the handler may catch the error inside of its block
+                    wrapper.set_rollback(True)
+                raise
 
-    def check(self, conn: Any, statement: Any) -> None:
-        text = text_of(statement, conn)
-        if writes(text) or _OUR_WRITES.search(text):
-            self.refuse()
+    async def __aenter__(self) -> None:
+        self.__enter__()
 
-    def for_psycopg(self, conn: Any, statement: Any) -> None:
-        if conn is self.conn and not ((buffer := buffers.get(conn)) is not None and buffer.sending):
-            self.check(conn, statement)
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        try:
+            while self._meters and isinstance(error, Exception | None):
+                if inspect.isawaitable(asked := self._meters.pop().end()):
+                    await asked
+        finally:
+            self.__exit__(kind, error, trace)
 
-    def for_django(self, send: Callable[..., Any], statement: Any, *more: Any) -> Any:
-        self.check(more[-1]["connection"].connection, statement)
+    def _has_written(self) -> None:
+        self._wrote = True
+
+    def _of_another_make(self, send: Callable[..., Any], statement: Any, *more: Any) -> Any:
+        if writes(str(statement)):
+            self._has_written()
         return send(statement, *more)
 
 
-@contextmanager
-def _watching(conn: Any, watch: _Watch) -> Iterator[None]:
-    """Let the cursors of *conn* call `check_statement`. Several steps may watch it at a time."""
-    outer = statement_check.set(watch.for_psycopg)
-    try:
-        with watched(conn, lambda conn, statement, _: check_statement(conn, statement)):
-            yield
-    finally:
-        watch.conn = None  # tasks that the function has started keep its context
-        statement_check.reset(outer)
+class _Meter:
+    """Calls *wrote* if the present step writes on the psycopg connection *conn*."""
+
+    def __init__(self, conn: Any, wrote: Callable[[], None]) -> None:
+        self.conn = conn
+        self._wrote = wrote
+        self._step: object = inside_step.get()
+        self._before: bytes | None = None  # what was written when the step began to use the connection
+
+    def watch(self, statement: Any, _: object) -> Sending | None:
+        session, buffer = self.conn.pgconn, buffers.get(self.conn)
+        by_step = inside_step.get() is self._step and not (buffer is not None and buffer.sending)
+        if by_step == (self._before is not None):
+            return None
+        if session.pipeline_status:  # it takes no question in between
+            if by_step and statement is not None and writes(text_of(statement, self.conn)):
+                self._wrote()
+        elif session.transaction_status == pq.TransactionStatus.INTRANS:
+            return self._ask(by_step=by_step)
+        elif session.transaction_status == pq.TransactionStatus.IDLE:
+            self._before = b"0 0" if by_step else None
+        return None
+
+    def _ask(self, *, by_step: bool) -> Sending:
+        self.conn.pgconn.send_query(_WRITTEN)
+        answers = yield from execute(self.conn.pgconn)
+        raise_first(self.conn, answers)
+        now = bytes(answers[0].get_value(0, 0) or b"")
+        if self._before not in (None, now):
+            self._wrote()
+        self._before = now if by_step else None
+
+    def end(self) -> Any:
+        """Use the connection as anybody else would. On an async connection, await what this returns."""
+        self._step = self
+        is_sound = self.conn.pgconn.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.ACTIVE)
+        return self.conn.execute(b"", prepare=False) if self._before is not None and is_sound else None

@@ -5,7 +5,6 @@ There is no row for such a job. So `job_atomic` is a plain `atomic()`, and progr
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from typing import Any, NoReturn
 
 from supervisor.model.job import Job, Lend
@@ -38,7 +37,7 @@ class ImmediateServices:
 
     def transaction(self, lend: Lend | None = None) -> Any:
         """Nothing is to be finished in the transaction of a library. Others need the queue."""
-        return self._lacks("job.transaction()") if lend is None else nullcontext()
+        return self._lacks("job.transaction()") if lend is None else lend()
 
     def transaction_of_all(self) -> NoReturn:
         """Fail."""

@@ -13,7 +13,7 @@ Elsewhere: `job.transaction()`, the same on a connection of the worker (worker/t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
@@ -21,10 +21,11 @@ from typing import Any, Final
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.writes import ends_transaction, text_of, writes
+from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import Job
+from supervisor.model.job import InStep, Job
+from supervisor.patches.sql_text import ends_transaction, text_of, writes
 
 _ending: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)  # with its alias
 
@@ -34,7 +35,8 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     """A `transaction.atomic()` that also finishes *job*: what the ORM writes in it happens exactly once.
 
     It is on Django's connection to the database that has the queue. In an async handler, call a function that uses it
-    through `sync_to_async`.
+    through `sync_to_async`. In the function of a step, it commits with that step instead, and the job goes on
+    (`Job.transaction`). An async handler writes ``await job.step("book", sync_to_async(book), job)``.
 
     Args:
         read_committed: Run at READ COMMITTED, although the connection has a stricter level.
@@ -49,22 +51,38 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         raise RuntimeError(f"job {job.id} runs outside a worker: there is no transaction to finish it in")
     alias = worker_database() or queue_alias()
     with ExitStack() as stack:
-        if job.services.in_test:  # the job's transaction is a savepoint of the test's, and Django must know of it
-            stack.enter_context(transaction.atomic(using=alias))
-            stack.enter_context(connections[alias].wrap_database_errors)  # as Django does with those of a commit
-        stack.enter_context(job.services.transaction(partial(own_transaction, alias, job.id, read_committed)))
+        was_open = connections[alias].in_atomic_block
+        block = job.services.transaction(partial(_lend, job, alias, read_committed, in_test=job.services.in_test))
+        stack.enter_context(block)
+        if isinstance(block, InStep):
+            transaction.on_commit(block.has_committed, using=alias)  # before those of the block, which may raise
+            if was_open:  # by an earlier block of the step
+                stack.enter_context(transaction.atomic(using=alias))
         stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_end, job)))
         for other in connections.all():
             if other.alias != alias:
                 stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
         stack.callback(_ending.reset, _ending.set((job, alias)))
         yield
-        if connections[alias].needs_rollback:  # Django would roll back without an error, with the end of the job
-            raise NotExactlyOnce(
-                job.id,
-                "its transaction is marked for a rollback, by set_rollback(True) or by an error that was caught",
-                "Put such code into a transaction.atomic() of its own",
-            )
+        _check_not_marked(job, alias)
+
+
+@contextmanager
+def _lend(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Iterator[Any]:
+    # In a test, the job's transaction is a savepoint of the test's, and Django must know of it.
+    block = transaction.atomic(using=alias) if in_test else own_transaction(alias, job, read_committed)
+    with block as conn, connections[alias].wrap_database_errors if in_test else nullcontext():
+        yield conn
+        _check_not_marked(job, alias)  # the function of a step goes on after the block
+
+
+def _check_not_marked(job: Job, alias: str) -> None:
+    if connections[alias].needs_rollback:  # Django would roll back without an error, with the end of the job
+        raise NotExactlyOnce(
+            job.id,
+            "its transaction is marked for a rollback, by set_rollback(True) or by an error that was caught",
+            "Put such code into a transaction.atomic() of its own",
+        )
 
 
 def refuse_task_in(other: str) -> None:
@@ -85,7 +103,7 @@ def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> An
 
 def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
     other = more[-1]["connection"]
-    if writes(text_of(text, other.connection)):
+    if writes(text_of(text, other.connection)) and not is_tolerated(job.kind):
         raise _written_elsewhere(job, alias, other.alias)
     return send(text, *more)
 

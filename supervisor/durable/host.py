@@ -11,8 +11,8 @@ Elsewhere: those of a worker (worker/run.py, worker/step_store.py, worker/job_se
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from supervisor.durable.sites import StepCalls
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
+    from supervisor.model.job import Lend
     from supervisor.model.new_job import NewJob
     from supervisor.model.outcome import Outcome
 
@@ -117,6 +118,13 @@ class Store(Protocol):
         ...
 
 
+class Commit(AbstractContextManager[Any], AbstractAsyncContextManager[Any], Protocol):
+    """A transaction that yields its connection. Its end commits, and an error rolls back."""
+
+    was_sent: bool
+    """Whether its commit was sent, and no answer has said that the run has lost its job."""
+
+
 class Host(Protocol):
     """What all runs share."""
 
@@ -131,8 +139,16 @@ class Host(Protocol):
         ...
 
     @property
-    def transactions(self) -> Any:
-        """Where the transactions of steps get their connections."""
+    def schema(self) -> str:
+        """The schema of the queue."""
+        ...
+
+    def transaction(self, run: Run, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
+        """A transaction whose last statement stores what *note* returns, on a pool's connection or that of *lend*."""
+        ...
+
+    def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+        """If the async *function* only hands a plain one to a thread: one that calls `around(plain)` there."""
         ...
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:

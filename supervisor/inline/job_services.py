@@ -225,6 +225,7 @@ class OnConnection(InTest):
                 async with nullcontext() if nested else self.savepoints.async_block(conn):
                     with self.savepoints.for_handler(conn, is_async=True) as own, _cancelled_once(own):
                         yield own
+            _has_turn.set(True)  # the transaction of a step may have begun in another task
             await self._kept(_nothing())
 
     @contextmanager

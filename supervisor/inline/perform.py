@@ -33,9 +33,7 @@ if TYPE_CHECKING:
     from supervisor.inline.job_services import InTest
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.hooks import Hooks
-    from supervisor.model.job import Lend
     from supervisor.worker.job_services import Offers
-    from supervisor.worker.transactions import FinishingTransaction
 
 
 class Services(WorkerRunServices):
@@ -50,10 +48,6 @@ class Services(WorkerRunServices):
         if time.monotonic() >= self._run.deadline:
             self._run.stop("timeout")
         return super().cancelled()
-
-    def transaction(self, lend: Lend | None = None) -> FinishingTransaction:
-        """A transaction on the connection of the drain, which is also the library's."""
-        return super().transaction()
 
 
 class Performance:

@@ -10,10 +10,9 @@ Elsewhere: the statements (db/queries/commits.py); lending the connection (job_s
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from supervisor.adapters.psycopg import (
     PsycopgAdapter,
@@ -21,22 +20,17 @@ from supervisor.adapters.psycopg import (
     async_transaction,
     is_idle,
     lent,
+    noting,
     own_session,
-    setting_now,
     takes_statements,
 )
-from supervisor.adapters.watching import watched
-from supervisor.adapters.writes import ends_transaction, text_of
 from supervisor.db.queries import commits as commits_sql
+from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
+from supervisor.patches.statement_hook import Sending, watched
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Statement
     from supervisor.db.queries.commits import BeforeBlock
-
-_CUSTOM_SETTING: Final = re.compile(
-    r"""(?:\bset\s+(?:local\s+|session\s+)?"?|')([a-z_]\w*(?:\.[a-z_]\w*)+)["'\s=]""", re.IGNORECASE
-)
-_SETS: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
 
 
 class Savepoints:
@@ -50,7 +44,6 @@ class Savepoints:
         self.refused: Exception | None = None
         self._of_functions: set[str] | None = None
         self._settings: dict[str, str] | None = None  # of the open block
-        self._names_locks = False  # whether a statement of it has named an advisory lock of the session
 
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
@@ -67,7 +60,7 @@ class Savepoints:
                 with self._open(conn, before):
                     yield
         finally:
-            if before is not None and (real or self._names_locks) and takes_statements(conn):
+            if before is not None and takes_statements(conn):
                 with conn.transaction():
                     adapter.run(self._reset(before, own_session(conn) if real else None))
 
@@ -86,7 +79,7 @@ class Savepoints:
                 with self._open(conn, before):
                     yield
         finally:
-            if before is not None and (real or self._names_locks) and takes_statements(conn):
+            if before is not None and takes_statements(conn):
                 async with async_transaction(conn):
                     await adapter.run(self._reset(before, own_session(conn) if real else None))
 
@@ -105,7 +98,6 @@ class Savepoints:
             lent(conn, is_async=not is_async) as between,  # only a change of the class makes a new object
             lent(between, is_async=is_async) as own,
             nullcontext() if self._settings is None else refusing_ends(own, self._settings),
-            watched(own, self._look_for_locks),
         ):
             session.notify_handler = notified  # the caller may be listening
             yield own
@@ -119,19 +111,15 @@ class Savepoints:
         finally:
             self._settings = None
 
-    def _look_for_locks(self, conn: Any, statement: Any, _: Any) -> None:
-        self._names_locks = self._names_locks or "advisory_lock" in text_of(statement, conn).lower()
-
     def _reset(self, before: BeforeBlock, if_real: Statement | None) -> Operation[None]:
         if if_real is not None:
             yield from commits_sql.after_commit(before, if_real)
-        if self._names_locks:
-            yield from commits_sql.unlock(before)
+        yield from commits_sql.unlock(before)
 
     def _begin(self) -> Operation[BeforeBlock]:
-        self._names_locks = False
         if self._of_functions is None:
-            self._of_functions = {name for text in (yield from commits_sql.setters()) for name in _named(text)}
+            sources = yield from commits_sql.setters()
+            self._of_functions = {name for source in sources for name in custom_settings(source)}
         return (yield from commits_sql.note(self._of_functions))
 
     def _end(self, before: BeforeBlock) -> Operation[None]:
@@ -150,22 +138,16 @@ def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator
         settings: Gets the value that each custom setting has before a statement sets it.
     """
 
-    def check(_: Any, statement: Any, params: Any) -> None:
-        text = text_of(statement, conn)
+    def check(statement: Any, params: Any) -> Sending | None:
+        text = "" if statement is None else text_of(statement, conn)
         if ends_transaction(text):
             raise RuntimeError(
                 "a statement with COMMIT or ROLLBACK was not sent: it would end the transaction in which the whole job "
                 "runs here. In a worker it would end the job's transaction too early. Remove it: the end of a block "
                 "commits, and an error rolls back"
             )
-        if settings is not None and _SETS.search(text):
-            for name in _named(f"{text} {params!r}") - settings.keys():
-                settings[name] = setting_now(conn, name)
+        names = custom_settings(text, params)
+        return noting(conn, names, settings) if settings is not None and names else None
 
     with watched(conn, check):
         yield
-
-
-def _named(text: str) -> set[str]:
-    """The words in *text* that may be names of custom settings."""
-    return {name.lower() for name in _CUSTOM_SETTING.findall(text)}

@@ -17,6 +17,7 @@ Elsewhere: the services (supervisor/worker); how the end of a run is judged (out
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -70,6 +71,18 @@ class StepTransaction(JobTransaction, Protocol):
     value: Any
 
 
+class InStep(ABC):
+    """A `JobTransaction` in a step. The end of its block does not commit yet."""
+
+    @abstractmethod
+    def after_commit(self, call: Callable[[], Any]) -> Any:
+        """Call *call* once the writes of the block are committed."""
+
+    @abstractmethod
+    def has_committed(self) -> None:
+        """The library that has lent the connection has committed it."""
+
+
 class Steps(Protocol):
     """What the worker does for the steps of a run. The methods of `Job` with the same names describe them."""
 
@@ -83,6 +96,8 @@ class Steps(Protocol):
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
         timeout: Seconds | None,
+        *,
+        kind: str = "step",
     ) -> Any: ...
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
@@ -218,9 +233,18 @@ class Job:
         ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one.
 
         Only the end of the block ends the transaction. A commit or a rollback in it, also as SQL, raises
-        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. Temporary tables, cursors, and the
-        advisory locks that your statements take end with the block, except behind a pooler. After `SET LOCAL ROLE`,
-        reset the role before the block ends: its last statement needs the worker's rights, and READ COMMITTED.
+        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. After `SET LOCAL ROLE`, reset the
+        role before the block ends: its last statement needs the worker's rights, and READ COMMITTED.
+
+        Each block gets the connection as it was opened, also behind a pooler: settings, temporary tables, cursors,
+        advisory locks and LISTEN end with the block. Only a statement that you have made by PREPARE stays. Without a
+        pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` limits the block. A custom
+        setting that all blocks need, such as `app.tenant`, belongs in the `options` of the address.
+
+        **In the function of a step, nothing ends the job.** The writes commit together with that step when its function
+        returns, and are rolled back if it raises. Further blocks are savepoints. The same holds for `job_session` and
+        `job_atomic`. A block in another thread than the function commits at its own end. If the function then does not
+        return, it is not called again: the job stops until `supervisor jobs answer` gives the value.
 
         Raises:
             LeaseLost: at the end of the block, if this run no longer holds the job; everything is rolled back.
@@ -379,14 +403,46 @@ class Job:
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
+    @overload
     def step_transaction(
         self, name: str, *, timeout: Seconds | None = None, formerly: str | Sequence[str] = ()
-    ) -> StepTransaction:
-        """Commit the handler's own writes together with a step: their effect in this database happens exactly once.
+    ) -> StepTransaction: ...
+    @overload
+    def step_transaction(
+        self,
+        name: str,
+        function: Callable[..., Coroutine[Any, Any, T]],
+        *args: object,
+        timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
+    ) -> Awaitable[T]: ...
+    @overload
+    def step_transaction(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        *args: object,
+        timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
+    ) -> Any: ...
+    def step_transaction(
+        self,
+        name: str,
+        function: Callable[..., Any] | None = None,
+        *args: object,
+        timeout: Seconds | None = None,
+        formerly: str | Sequence[str] = (),
+    ) -> Any:
+        """Call `function(conn, *args)` as a step that commits together with its writes, so these happen exactly once.
 
-        ``async with job.step_transaction("reserve") as conn`` in an async handler, ``with`` in a plain one. If an
-        earlier run has committed the step, the block ends at the first use of *conn*. So what the block reads reaches
-        later runs only through the `value` of the object that this returns.
+        It returns what the function returns, as `step` does. An `async def` function gets an async connection of
+        psycopg, and a plain one a sync connection. If the function raises, its writes are rolled back. For an ORM, use
+        `job_session` or `job_atomic` in the function of a `step`; see `transaction`.
+
+        **Without a function it is a block**, which a strict handler cannot use: ``async with
+        job.step_transaction("reserve") as conn``. If an earlier run has committed the step, the block ends at the first
+        use of *conn*. So what the block reads reaches later runs only through the `value` of the object that this
+        returns.
 
         The job stops if a later run would miss something else that the block did: it has set a variable, changed an
         object, read from an iterator, or was left by `return` or `break`. A block that has raised is skipped as a
@@ -397,14 +453,17 @@ class Job:
         your item is none of these, put it into the name. The same holds for waits.
 
         Args:
-            timeout: How long the block may take, without the wait for a connection and the commit. Then an async block
+            timeout: How long it may take; for a block, without the wait for a connection. Then an async one
                 is cancelled. In a plain one, all statements fail, and it sees `job.cancelled`. If it still runs
                 after the handler's `kill_after`, its worker is killed.
 
         Raises:
-            StepTimeout: The block has outlasted *timeout*, and was rolled back.
+            StepTimeout: It has outlasted *timeout*, and was rolled back.
         """
-        return self._steps(name, formerly).transaction(name, timeout)
+        steps = self._steps(name, formerly)
+        if function is None:
+            return steps.transaction(name, timeout)
+        return steps.step(name, function, args, None, 1, None, FIND_AFTER_S, timeout, kind="transaction")
 
     def sleep(self, name: str, duration: Seconds, *, formerly: str | Sequence[str] = ()) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.

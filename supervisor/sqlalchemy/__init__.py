@@ -23,6 +23,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
+from functools import partial
 from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -31,7 +32,8 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
 
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import Job
+from supervisor.model.job import InStep, Job
+from supervisor.patches import sqlalchemy_session
 from supervisor.sqlalchemy.binding import Binding
 from supervisor.sqlalchemy.commits import Commits
 
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncSession
 
 __all__ = ["JobSession", "job_session"]
+
+sqlalchemy_session.patch.apply()
 
 S = TypeVar("S", bound=Session)
 A = TypeVar("A", bound="AsyncSession")
@@ -57,6 +61,7 @@ def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False)
     """A session whose writes commit together with the end of *job*, or not at all.
 
     ``async with job_session(job) as session`` in an async handler, ``with`` in a plain one. It needs no engine.
+    In the function of a step, it commits with that step instead, and the job goes on (`Job.transaction`).
     Only ``async with`` needs greenlet. `SUPERVISOR_POOL_SIZE` limits how many such sessions a worker has at a time.
 
     The job's connection takes the place of each engine that the session chooses, also by `binds` or `get_bind`. A
@@ -109,14 +114,16 @@ class JobSession:
         session = (self._sessions or _usual("sqlmodel", "sqlalchemy.orm").Session)()
         self._check_fresh(session)
         with ExitStack() as transaction, ExitStack() as stack:
-            conn = transaction.enter_context(self._job.transaction())
+            conn = transaction.enter_context(block := self._job.transaction())
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
             commits = stack.enter_context(Commits(session, undone=self._undone))
             # A scoped session is used after the block too.
             stack.callback(session.rollback if isinstance(self._sessions, scoped_session) else session.close)
             binding.begin()
             yield session
-            commits.last(binding.end, transaction.close)
+            commits.last(
+                binding.end, transaction.close, later=block.after_commit if isinstance(block, InStep) else None
+            )
 
     @asynccontextmanager
     async def _async(self) -> AsyncIterator[AsyncSession]:
@@ -125,7 +132,7 @@ class JobSession:
         session = (self._sessions or _usual("sqlmodel.ext.asyncio.session", "sqlalchemy.ext.asyncio").AsyncSession)()
         self._check_fresh(session.sync_session)
         async with AsyncExitStack() as transaction, AsyncExitStack() as stack:
-            conn = await transaction.enter_async_context(self._job.transaction())
+            conn = await transaction.enter_async_context(block := self._job.transaction())
             binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())
             commits = stack.enter_context(Commits(session.sync_session, undone=self._undone))
@@ -134,7 +141,10 @@ class JobSession:
             )
             await session.run_sync(lambda _: binding.begin())
             yield session
-            await session.run_sync(lambda _: commits.last(binding.end, lambda: await_only(transaction.aclose())))
+            later = partial(_in_greenlet, block, session) if isinstance(block, InStep) else None
+            await session.run_sync(
+                lambda _: commits.last(binding.end, lambda: await_only(transaction.aclose()), later=later)
+            )
 
     def _binding(self, session: object, conn: object, scoped: type[Any]) -> Binding:
         scope = self._sessions.registry if isinstance(self._sessions, scoped) else None
@@ -147,6 +157,11 @@ class JobSession:
                 "the session is in a transaction of its own already, which cannot become the job's",
                 "Use the session only inside of job_session, or call commit() or rollback() just before it",
             )
+
+
+def _in_greenlet(block: InStep, session: AsyncSession, tell: Callable[[], None]) -> None:
+    if (at_once := block.after_commit(lambda: session.run_sync(lambda _: tell()))) is not None:
+        await_only(at_once)
 
 
 def _usual(of_sqlmodel: str, of_sqlalchemy: str) -> Any:

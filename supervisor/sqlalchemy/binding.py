@@ -10,7 +10,7 @@ own. In a test, the main engine of the application stands for the test's databas
 Always true: a statement that writes on any other connection of the session is refused before it is sent. So is
 one of another session that its scoped session makes in the block, except in a step.
 
-Elsewhere: the job's connection for SQLAlchemy (dialect.py); which statements write (adapters/writes.py).
+Elsewhere: the job's connection for SQLAlchemy (dialect.py); which statements write (patches/sql_text.py).
 """
 
 from __future__ import annotations
@@ -26,11 +26,13 @@ from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
+from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.adapters.step_writes import buffers
-from supervisor.adapters.writes import ends_transaction, writes
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.steps import inside_step
+from supervisor.patches.sql_text import ends_transaction, writes
+from supervisor.patches.sqlalchemy_session import choosing_by, private
 from supervisor.sqlalchemy.dialect import Loan
 
 _ASK: Final = """
@@ -87,7 +89,7 @@ class Binding(AbstractContextManager["Binding"]):
             self._set(self._given, "bind", _as_async(main) if is_async else main)
             self._set(session, "bind", main)
         self._set(session, "join_transaction_mode", "create_savepoint")
-        self._set(session, "get_bind", self._get_bind)
+        self._undo.enter_context(choosing_by(session, self._get_bind))
         self._listen(session, "after_begin", self._began)
         buffers[self._driver] = self
         self._undo.callback(buffers.pop, self._driver, None)
@@ -132,17 +134,17 @@ class Binding(AbstractContextManager["Binding"]):
     @property
     def sending(self) -> bool:
         """Whether the session is flushing."""
-        return self._session._flushing
+        return bool(private(self._session, "flushing"))
 
     @contextmanager
-    def unchanged(self, refuse: Callable[[], None]) -> Iterator[None]:
-        """Call *refuse* if the session has got further changes: before a flush, and at the end."""
+    def unchanged(self, changed: Callable[[], None]) -> Iterator[None]:
+        """Call *changed* if the session has got further changes: before a flush, and at the end."""
         before = _unsent(self._session)
 
         def check(*_: object) -> None:
             now = _unsent(self._session)
             if any(key not in before or before[key] is not value for key, value in now.items()):
-                refuse()
+                changed()
 
         event.listen(self._session, "before_flush", check, insert=True)
         try:
@@ -168,6 +170,8 @@ class Binding(AbstractContextManager["Binding"]):
 
     def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
         place = self._place_of(bind.engine)
+        if place is None and bind is self._main and is_tolerated(self._job.kind):
+            place = self._here
         if place is None or bind.get_execution_options().get("postgresql_readonly"):
             return bind
         self._check_level(bind)
@@ -185,11 +189,15 @@ class Binding(AbstractContextManager["Binding"]):
         return self._loan.like(bind)
 
     def _check_level(self, bind: Engine | Connection) -> None:
-        level = bind.get_execution_options().get("isolation_level") or getattr(
-            bind.dialect, "_on_connect_isolation_level", None
+        level = bind.get_execution_options().get("isolation_level") or private(
+            bind.dialect, "on_connect_isolation_level"
         )
         level = str(level).upper().replace("_", " ")
-        if level in ("REPEATABLE READ", "SERIALIZABLE") and not self._read_committed:
+        if (
+            level in ("REPEATABLE READ", "SERIALIZABLE")
+            and not self._read_committed
+            and not is_tolerated(self._job.kind)
+        ):
             raise NotExactlyOnce(
                 self._job.id,
                 f"the engine asks for the isolation level {level}, and a job can end only at READ COMMITTED",
@@ -212,9 +220,15 @@ class Binding(AbstractContextManager["Binding"]):
         known = _places.get(engine.dialect)
         # The server may have been restarted. Listeners may choose another schema at each checkout.
         if known is None or known.database != self._here.database or engine.pool.dispatch.checkout:
-            with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
-                cursor.execute(_ASK)
-                known = _places[engine.dialect] = _Place(*cursor.fetchall()[0])
+            try:
+                with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
+                    cursor.execute(_ASK)
+                    known = _Place(*cursor.fetchall()[0])
+            except Exception:  # each driver has its own errors
+                if not is_tolerated(self._job.kind):
+                    raise
+                known = self._here
+            _places[engine.dialect] = known
         return known if known.database == self._here.database else None
 
     # ---- other connections
@@ -224,7 +238,7 @@ class Binding(AbstractContextManager["Binding"]):
             self._listen(connection, "before_cursor_execute", self._refuse_writes)
 
     def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text):
+        if writes(text) and not is_tolerated(self._job.kind):
             raise NotExactlyOnce(
                 self._job.id,
                 f"its session would write on a connection of its own, to the database "
@@ -249,7 +263,7 @@ class Binding(AbstractContextManager["Binding"]):
                     self._listen(connection, "before_cursor_execute", self._refuse_escape)
 
     def _refuse_escape(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text):
+        if writes(text) and not is_tolerated(self._job.kind):
             raise self._escaped()
 
     def _escaped(self) -> NotExactlyOnce:

@@ -13,12 +13,15 @@ that is *undone*, such as a rehearsal.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from copy import copy
+from functools import partial
 from typing import Any, Final
 
 from sqlalchemy import event, inspect
 from sqlalchemy.orm import Session, SessionTransaction
+
+from supervisor.patches.sqlalchemy_session import commits_told_to
 
 _ENDS: Final = ("after_transaction_end", "after_soft_rollback")
 
@@ -29,9 +32,9 @@ class Commits(AbstractContextManager["Commits"]):
     def __init__(self, session: Session, *, undone: bool) -> None:
         self._session = session
         self._undone = undone
-        events: Any = session.dispatch
-        self._events, self._listeners = events, events.after_commit.for_modify(events)
-        self._events.after_commit = self
+        self._open = ExitStack()
+        self._listeners = self._open.enter_context(commits_told_to(session, self))
+        self._later: Callable[[Callable[[], None]], None] | None = None
         self._held = False
         self._commit: Sequence[Callable[[], object]] = ()
         self._failure: BaseException | None = None
@@ -40,7 +43,7 @@ class Commits(AbstractContextManager["Commits"]):
             event.listen(session, name, self._keep_collected)
 
     def __exit__(self, *ending: object) -> None:
-        self._events.after_commit = self._listeners
+        self._open.close()
         for name in _ENDS:
             event.remove(self._session, name, self._keep_collected)
 
@@ -61,23 +64,40 @@ class Commits(AbstractContextManager["Commits"]):
         except BaseException as error:  # `last` raises it, when the session can be closed again
             self._failure = error
         else:
-            if not self._undone:
+            if self._undone or not self._listeners:
+                return
+            if self._later is None:
                 self._listeners(session)
+            else:
+                self._later(partial(self._tell, _containers(session.info)))
+
+    def _tell(self, collected: dict[Any, Any]) -> None:
+        self._session.info.update(collected)
+        self._listeners(self._session)
 
     def _keep_collected(self, session: Session, ended: SessionTransaction) -> None:
         """Put back what `session.info` had at the last commit: other listeners clear it when a transaction ends."""
         if ended.parent is None:
             session.info.update(_containers(self._collected))
 
-    def last(self, *commit: Callable[[], object]) -> None:
-        """Commit the session, and in that the job's transaction, by calling each of *commit*."""
+    def last(self, *commit: Callable[[], object], later: Callable[[Callable[[], None]], None] | None) -> None:
+        """Commit the session, and in that the job's transaction, by calling each of *commit*.
+
+        Args:
+            later: In a step, which commits only when its function returns: takes what is to be called then.
+        """
         session = self._session
         if self._held and self._listeners:  # they cannot load what an earlier commit has expired
             for state in [inspect(one) for one in session]:
                 if state.expired and state.identity is not None:
                     session.get(state.mapper, state.identity, identity_token=state.identity_token)
-        self._commit = commit
+        self._commit, self._later = commit, later
+        if later is not None:  # the listeners and the rest of the function could load nothing
+            self._open.callback(setattr, session, "expire_on_commit", session.expire_on_commit)
+            session.expire_on_commit = False
         session.commit()
+        for step in commit if self._listeners is None else ():  # the session has not called this object
+            step()
         if self._failure is not None:
             raise self._failure
 

@@ -26,6 +26,8 @@ from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg, PGDialectA
 from sqlalchemy.engine import URL
 from sqlalchemy.pool import NullPool
 
+from supervisor.patches.sqlalchemy_session import private, share_listeners
+
 _URL: Final = "postgresql+supervisor_job://"
 #: Execution options that would change the job's connection itself.
 _OF_CONNECTIONS: Final = frozenset({"isolation_level", "postgresql_readonly", "postgresql_deferrable"})
@@ -62,12 +64,12 @@ class Loan:
         if theirs not in _twins:
             _twins[theirs] = _engine(
                 self._is_async,
-                json_serializer=getattr(theirs, "_json_serializer", None),
-                json_deserializer=getattr(theirs, "_json_deserializer", None),
+                json_serializer=private(theirs, "json_serializer"),
+                json_deserializer=private(theirs, "json_deserializer"),
             )
         options = {name: value for name, value in bind.get_execution_options().items() if name not in _OF_CONNECTIONS}
         twin: Any = _twins[theirs].execution_options(**options)
-        twin.dispatch, twin._has_events = bind.engine.dispatch, True
+        share_listeners(twin, bind.engine)
         twin.hide_parameters, twin.echo = bind.engine.hide_parameters, bind.engine.echo
         connection = self._connect(twin)
         # Listeners of `begin` may have changed the settings, and a rollback to a savepoint must not undo that.
@@ -120,7 +122,8 @@ class _Context(PGExecutionContext_psycopg):
         """A cursor with the JSON functions of the engine. Other engines give them to their connections."""
         cursor: Any = super().create_cursor()
         dialect: Any = self.dialect
-        dialect.adapt_json(getattr(cursor, "_cursor", cursor).adapters)  # an async cursor is wrapped
+        if (of_driver := private(cursor, "cursor") if dialect.is_async else cursor) is not None:
+            dialect.adapt_json(of_driver.adapters)
         return cursor
 
 

@@ -5,21 +5,26 @@ Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field, replace
+from copy import copy
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, cast
 
+from supervisor.db.queries.steps import StepNote
 from supervisor.durable import host
 from supervisor.durable.calls.step import is_out_of_time
 from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.durable.calls.transaction import Block, writes_of_caller
 from supervisor.durable.host import Store
 from supervisor.durable.inferred.root import InferredRoot
 from supervisor.model.handler import Handler
-from supervisor.model.job import Lend
+from supervisor.model.job import JobTransaction, Lend
 from supervisor.worker.frameworks import atomic_blocks
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
 from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.tracing import Traces
-from supervisor.worker.transactions import FinishingTransaction, OfLibrary, Transactions
+from supervisor.worker.transactions import FinishingTransaction, StepCommit, Transactions
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +51,24 @@ class Offers:
     rehearsal: bool = False
     undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
+
+    @property
+    def schema(self) -> str:
+        """The schema of the queue."""
+        return self.transactions.schema
+
+    def transaction(self, run: host.Run, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
+        """A transaction that commits together with a step."""
+        assert isinstance(run, Run)
+        return StepCommit(run, self.transactions.on(lend), note)
+
+    def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+        """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
+        if type(function).__name__ != "SyncToAsync":
+            return None
+        like: Any = copy(function)
+        like.func = partial(around, like.func)
+        return cast("Callable[..., Any]", like)
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
         """A block in which a step is traced."""
@@ -87,10 +110,11 @@ class WorkerRunServices:
         """Whether the run's transactions will be rolled back in any case."""
         return self._offers.undone
 
-    def transaction(self, lend: Lend | None = None) -> FinishingTransaction:
-        """A transaction that commits the handler's writes together with the end of the job, or neither."""
-        of = self._offers.transactions
-        return FinishingTransaction([self._run], of if lend is None else replace(of, pools=OfLibrary(lend)))
+    def transaction(self, lend: Lend | None = None) -> JobTransaction:
+        """A transaction that commits together with the step that the caller is in, or else with the end of the job."""
+        if (writes := writes_of_caller(self._run)) is not None:
+            return Block(writes, lend)
+        return FinishingTransaction([self._run], self._offers.transactions.on(lend))
 
     def transaction_of_all(self) -> FinishingTransaction:
         """The same for all jobs of the call."""

@@ -2,7 +2,7 @@
 
     job.transaction()        the handler's writes, and the end of the job
     batch.transaction()      the handler's writes, and the end of all jobs of the call
-    job.step_transaction()   the handler's writes, and the end of a step
+    any of these in a step   the handler's writes, and the end of a step
 
 Always true: if the run no longer holds its job, the last statement says so, and everything is rolled back (LeaseLost).
 Waiting for a connection or a statement in here ends at the run's deadline, so the process need not be killed.
@@ -21,7 +21,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
@@ -29,9 +29,9 @@ from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
+from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import LeaseLost
 from supervisor.model.job import Lend
-from supervisor.model.steps import inside_step
 from supervisor.worker.run import Run
 
 if TYPE_CHECKING:
@@ -52,9 +52,14 @@ class Connections(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OfLibrary:
-    """Lends the connection of a library such as Django, which begins and ends the transaction itself."""
+    """Lends the connection of a library such as Django, which begins and ends the transaction itself.
+
+    Attributes:
+        of_test: In a test, what lends that same connection inside of the library's transaction.
+    """
 
     lend: Lend
+    of_test: Connections | None
 
     def connection(self) -> NoReturn:
         """Fail: such transactions are sync."""
@@ -63,6 +68,10 @@ class OfLibrary:
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the connection to the thread that owns it."""
+        if self.of_test is not None:
+            with self.lend(), self.of_test.sync_connection(deadline, lent) as conn:
+                yield conn
+            return
         with self.lend() as conn:
             lent(conn)
             try:
@@ -88,6 +97,12 @@ class Transactions:
     session: Callable[[], int]
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
 
+    def on(self, lend: Lend | None) -> Transactions:
+        """The same, on the connection of *lend* if that is given."""
+        if lend is None:
+            return self
+        return replace(self, pools=OfLibrary(lend, None if isinstance(self.pools, HandlerPools) else self.pools))
+
 
 @asynccontextmanager
 async def _in_block(connections: Connections) -> AsyncIterator[Any]:
@@ -107,7 +122,7 @@ class HandlerTransaction:
 
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
-        self._block = pools.connection() if isinstance(pools, HandlerPools) else _in_block(pools)
+        self._block = pools.connection(self._run.job) if isinstance(pools, HandlerPools) else _in_block(pools)
         self._conn = await self._block.__aenter__()
         self._run.use_connection(self._conn)
         return self._conn
@@ -141,11 +156,11 @@ class HandlerTransaction:
     def __enter__(self) -> Any:
         self._stack = ExitStack()
         try:
-            run = self._run
-            self._conn = self._stack.enter_context(
-                self._transactions.pools.sync_connection(run.deadline, run.use_connection)
-            )
-            if not commits_too(self._conn):
+            run, pools = self._run, self._transactions.pools
+            if isinstance(pools, HandlerPools):
+                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run.job))
+            else:
+                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
                 self._stack.enter_context(self._conn.transaction())
         except BaseException:
             if time.monotonic() >= self._run.deadline:
@@ -199,6 +214,27 @@ class HandlerTransaction:
         """The transaction is over. *accepted*: its commit was sent, and no answer has said that the job is lost."""
 
 
+class StepCommit(HandlerTransaction):
+    """Its last statement stores the step that *note* returns."""
+
+    was_sent = False
+
+    def __init__(self, run: Run, transactions: Transactions, note: Callable[[], StepNote]) -> None:
+        super().__init__(run, transactions)
+        self._note = note
+
+    def _last(self) -> LastStatement:
+        self._noted = self._note()
+        return LastStatement("store_steps", noted(self._transactions.session(), [self._noted]), 1)
+
+    def _committed(self) -> None:
+        if (step := self._noted.step).state == "done":
+            self._transactions.step_ended(self._run, step.kind, "done")
+
+    def _ended(self, accepted: bool) -> None:
+        self.was_sent = accepted
+
+
 class FinishingTransaction(HandlerTransaction):
     """Its last statement acknowledges the jobs of *runs*, which are in the same call."""
 
@@ -212,13 +248,13 @@ class FinishingTransaction(HandlerTransaction):
         return root.steps if root is not None and root.is_durable else None
 
     async def __aenter__(self) -> Any:
-        if (steps := self._steps) is not None and inside_step.get() is None:
+        if (steps := self._steps) is not None:
             await steps.others_ended()
         self._run.ends_on = await super().__aenter__()
         return self._conn
 
     def __enter__(self) -> Any:
-        if (steps := self._steps) is not None and inside_step.get() is None:
+        if (steps := self._steps) is not None:
             steps.wait_for_others()
         self._run.ends_on = super().__enter__()
         return self._conn

@@ -13,8 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Job, handler
-from supervisor.adapters.writes import ends_transaction, writes
 from supervisor.errors import InvalidStep
+from supervisor.patches.sql_text import ends_transaction, writes
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
 from tests.support import session_handlers as kinds
@@ -168,6 +168,8 @@ def test_a_program_gets_the_session_of_its_libraries(shop: Database, before, mor
         ("with gone as (delete from t returning id) select * from gone", True),
         ("select 1; truncate t", True),
         ("select * into copy from t", True),
+        ("copy (select $q$ delete me $q$) to stdout", False),
+        ("copy t from stdin", True),
         ("/* select */ call pay()", True),
     ],
 )
@@ -246,6 +248,7 @@ def test_a_commit_as_text_is_refused_before_it_is_sent(db: Database) -> None:
 def test_which_statements_end_a_transaction() -> None:
     ending = ["/* now */ COMMIT", "select 1; end;", "rollback and chain", "abort", "prepare transaction 'a'"]
     ending += ["/* a /* b */ c */ commit", "select '/*'; commit; -- */", "/* /* */ it's */ commit; select ''"]
+    ending += ["create procedure p() begin atomic end; commit"]
     others = [
         "select 1 /* /* a */ ; commit; */",
         "select 1 /* /* a */ /* /* b */ */ ; end */, '; abort'",
@@ -254,6 +257,7 @@ def test_which_statements_end_a_transaction() -> None:
         "select case when true then '; commit' end, e'\\'; end'",
         "do $a$ begin perform 1; end $a$",
         "create function f() returns int begin atomic select 1; end",
+        "create function f() returns int begin /* a */ atomic select case when true then 1 end; -- why\n end",
     ]
     assert [one for one in ending + others if ends_transaction(one)] == ending
 

@@ -2,6 +2,7 @@
 
 from contextlib import nullcontext, suppress
 
+from asgiref.sync import sync_to_async
 from django.contrib.contenttypes.models import ContentType
 from django.db import connection, connections, transaction
 
@@ -45,3 +46,32 @@ def step(job: Job, block: str, then: str) -> None:
 
     with {"job": job_atomic(job), "plain": transaction.atomic(), "none": nullcontext()}[block]:
         job.step("inside", function)
+
+
+def _book(job: Job, how: str) -> str:
+    for part in ("first", "refused", "second"):
+        with suppress(KeyError), job_atomic(job):
+            ContentType.objects.create(app_label="atomic", model=f"{how} {part} {job.attempt}")
+            if part == "refused":
+                transaction.on_commit(lambda: ContentType.objects.create(app_label="atomic", model="told"))
+                raise KeyError
+    assert job.attempt > 1
+    return how
+
+
+def _ship(job: Job, how: str) -> None:
+    with job_atomic(job):
+        ContentType.objects.create(app_label="atomic", model=f"{how} shipped")
+
+
+@handler("atomic.saga", backoff=lambda _: 0)
+def saga(job: Job) -> None:
+    job.step("ship", _ship, job, job.step("book", _book, job, "plain"))
+
+
+@handler("atomic.async_saga", backoff=lambda _: 0)
+async def async_saga(job: Job) -> None:
+    async def ship(how: str) -> None:
+        await sync_to_async(_ship)(job, how)
+
+    await job.step("ship", ship, await job.step("book", sync_to_async(_book), job, "async"))

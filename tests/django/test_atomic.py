@@ -69,3 +69,24 @@ def test_a_step_may_not_write_in_a_block_around_it(site: Any, db: Database, serv
     assert sorted(dead) == [(2, True), (4, True)]
     assert db.rows(WRITTEN) == [("none",)]
     assert db.rows("select name from supervisor.step where state = 'done' and job_id in (2, 4)") == []
+
+
+@pytest.mark.parametrize("served", [True, False], ids=["service", "drain"])
+def test_in_a_step_it_commits_with_that_step(site, db, service, served):
+    db.execute("grant all on django_content_type to public")
+    atomic_handlers.saga.enqueue(site)
+    atomic_handlers.async_saga.enqueue(site)
+    if served:
+        service(
+            processes=1,
+            handlers="supervisor.django.handlers,tests.django.atomic_handlers",
+            env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
+        )
+        db.wait_for("select count(*) from supervisor.job", 0, 60)
+    else:
+        with transaction.atomic():
+            drain(site)
+            drain(site, ahead=60)
+    assert db.statuses() == {"done": 2}
+    parts = ("first 2", "second 2", "shipped")
+    assert db.rows(WRITTEN) == [(f"{how} {part}",) for how in ("async", "plain") for part in parts]

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 _CONFIG: Final = """
 [databases]
-* = host=127.0.0.1 port={server_port}
+* = host=127.0.0.1 port={server_port} {of_database}
 
 [pgbouncer]
 listen_addr = 127.0.0.1
@@ -39,7 +39,8 @@ pidfile =
 class PgBouncer:
     """`with PgBouncer(server) as pooler: ... pooler.conninfo("db")`."""
 
-    def __init__(self, server: Server, *, pool: int = 10, mode: str = "transaction") -> None:
+    def __init__(self, server: Server, *, pool: int = 10, mode: str = "transaction", of_database: str = "") -> None:
+        self._of_database = of_database
         self._server = server
         self._pool = pool
         self._mode = mode
@@ -59,7 +60,12 @@ class PgBouncer:
         (self._dir / "users.txt").write_text(users)
         (self._dir / "pgbouncer.ini").write_text(
             _CONFIG.format(
-                server_port=self._server.port, port=self.port, dir=self._dir, pool=self._pool, mode=self._mode
+                server_port=self._server.port,
+                port=self.port,
+                dir=self._dir,
+                pool=self._pool,
+                mode=self._mode,
+                of_database=self._of_database,
             )
         )
         if account:

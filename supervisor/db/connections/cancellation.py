@@ -8,14 +8,30 @@ Elsewhere: the connections that use this (server_choice.py, service_connection.p
 
 import asyncio
 import sys
-from collections.abc import Generator
+from collections.abc import Awaitable, Generator
 from typing import Any, Final, TypeVar, cast
 
-from psycopg import waiting
+from psycopg import AsyncConnection, waiting
 
 G = TypeVar("G", bound=Generator[Any, Any, Any])
+C = TypeVar("C", bound=AsyncConnection[Any])
 
 DRIVER_LOSES_CANCELLATIONS: Final = sys.version_info < (3, 12) and hasattr(waiting, "wait_for")
+
+
+async def cancellably(connecting: Awaitable[C]) -> C:
+    """Await a new connection. If the driver has dropped a cancellation meanwhile, close it and raise that."""
+    task, conn = asyncio.current_task(), None
+    assert task is not None
+    known = task.cancelling()
+    try:
+        conn = await connecting
+    finally:
+        if DRIVER_LOSES_CANCELLATIONS and task.cancelling() > known:
+            if conn is not None:
+                conn.pgconn.finish()
+            raise asyncio.CancelledError
+    return conn
 
 
 def cancellable(gen: G) -> G:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import psycopg
 
-from supervisor.adapters.watching import watched
+from supervisor.patches.statement_hook import watched
 
 _EVERY_S: Final = 0.1
 _PATIENCE_S: Final = 5.0
@@ -26,8 +26,8 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
     """
     over = threading.Event()
 
-    def refuse_if_due(*_: object) -> None:
-        if is_due():
+    def refuse_if_due(statement: object, _: object) -> None:
+        if statement is not None and is_due():
             raise psycopg.errors.QueryCanceled("the statement was not sent, because the time of its step is used up")
 
     def watch() -> None:

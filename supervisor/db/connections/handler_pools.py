@@ -23,6 +23,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 from typing import Final
 
 import psycopg
@@ -33,6 +34,8 @@ from supervisor.db.connections.async_pool import AGAIN_S, MAX_IDLE_S, NAME, Asyn
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
 from supervisor.db.connections.link import answered, service_conninfo
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import ClaimedJob
+from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.log_throttle import LogThrottle
 
 _NEXT_S: Final = 0.02
@@ -102,18 +105,20 @@ class HandlerPools:
         self._async = AsyncPool(self._connect, size)
         self._sync: _SyncPool | None = None
         self._lock = threading.Lock()
+        for one in (connection_twin, sql_text, statement_hook):
+            one.patch.apply()
 
-    def connection(self) -> AbstractAsyncContextManager[AsyncLentConnection]:
-        """Lend a connection to an async handler."""
-        return _Loan(self._take, self._async)
+    def connection(self, job: ClaimedJob | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
+        """Lend a connection to the async handler of *job*."""
+        return _Loan(partial(self._take, job), self._async)
 
-    async def _take(self) -> _Taken:
+    async def _take(self, job: ClaimedJob | None) -> _Taken:
         """Return the first connection that works. After an outage all older connections are broken."""
         until = time.monotonic() + self._timeout_s
         while True:
             conn = await self._async.take(until)
             try:
-                return conn, await conn.begin_loan(self._patience_s)
+                return conn, await conn.begin_loan(self._patience_s, job)
             except BaseException as error:
                 conn.pgconn.finish()
                 self._async.give_back(conn)
@@ -132,7 +137,7 @@ class HandlerPools:
 
     @contextmanager
     def sync_connection(
-        self, deadline: float, lent: Callable[[LentConnection | None], None]
+        self, deadline: float, lent: Callable[[LentConnection | None], None], job: ClaimedJob | None = None
     ) -> Iterator[LentConnection]:
         """Lend a connection to a handler in a thread. Wait for one until *deadline* (monotonic) at most.
 
@@ -145,7 +150,7 @@ class HandlerPools:
             conn = pool.getconn(_left(until))
             try:
                 lent(conn)
-                if (of_handler := _begun(conn)) is not None:
+                if (of_handler := _begun(conn, job)) is not None:
                     try:
                         yield of_handler
                     except BaseException as error:
@@ -205,10 +210,10 @@ def _left(until: float) -> float:
     return left
 
 
-def _begun(conn: LentConnection) -> LentConnection | None:
+def _begun(conn: LentConnection, job: ClaimedJob | None) -> LentConnection | None:
     """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
-        return conn.begin_loan()
+        return conn.begin_loan(job)
     except (psycopg.Error, DatabaseUnavailable):
         conn.close()
         return None

@@ -5,59 +5,44 @@
 
 If another handler waits for the connection, the start of its loan may travel with the commit.
 
-Always true: a loan begins with the settings, the role, the adapters and the form of rows of a new connection, without
-temporary tables and cursors. If a statement of it names an advisory lock of the session, or LISTEN, these end with it.
-Behind a pooler the session is not that of the connection, so what it has stays.
-While the loan lasts, `commit()` and `rollback()` are refused, as in a transaction block of the driver, and so are
-these statements. Each handler gets an object of its own for the connection, which sends nothing after its loan.
+Always true: a loan begins with the connection as it was opened: its settings, role, adapters and classes of rows and
+cursors, without temporary tables, cursors, advisory locks and LISTEN. While the loan lasts, `commit()` and `rollback()`
+are refused, and so are these statements. A handler's object for the connection sends nothing after its loan.
 
-Elsewhere: the pools (handler_pools.py); the last statements (worker/transactions.py).
+Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py).
 """
 
 import asyncio
 import logging
-import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final, Self
 
 import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.abc import PQGen
-from psycopg.errors import error_from_result
 from psycopg.generators import execute, fetch_many, send
-from psycopg.rows import tuple_row
 
-from supervisor.adapters.watching import Check, show
-from supervisor.adapters.writes import ends_transaction, text_of
-from supervisor.db.connections.link import KNOWN_LIMITS, reset_of, set_up, set_up_sync
+from supervisor.adapters.psycopg import noting, raise_first
+from supervisor.db.connections import session_state
+from supervisor.db.connections.link import set_up, set_up_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import ClaimedJob
+from supervisor.patches import connection_twin, statement_hook
+from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 
 _BEGIN: Final = "begin isolation level read committed; show transaction_read_only"
-_LET_GO: Final = b"select pg_advisory_unlock_all(); unlisten *"
-_OF_SESSION: Final = re.compile(r"advisory_lock|\blisten\s|(?P<temporary>\btemp(orary)?\s|\bpg_temp\.)", re.IGNORECASE)
+_FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
-_FAILED: Final = pq.ExecStatus.FATAL_ERROR
 _IDLE: Final = pq.TransactionStatus.IDLE
 
 _HOW_IT_ENDS: Final = "the end of its block commits, and an error or psycopg.Rollback() rolls back"
 
 _log = logging.getLogger("psycopg")
 
-
-def _check(conn: "_Loans", statement: Any, _: object) -> None:
-    text = text_of(statement, conn)
-    for found in _OF_SESSION.finditer(text):
-        if found["temporary"]:  # a statement that was prepared for an earlier table of that name may not fit
-            conn.prepare_threshold = None
-        else:
-            conn.must_let_go = True
-    if ends_transaction(text):
-        raise psycopg.ProgrammingError(
-            f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
-            f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
-        )
+_Results = list[pq.abc.PGresult]
 
 
 class _Loans:
@@ -66,39 +51,58 @@ class _Loans:
     pgconn: pq.abc.PGconn
     info: Any
     prepare_threshold: Any
-    statement_checks: list[Check]
-    _adapters: Any
-    _notice_handlers: list[Any]
-    _notify_handlers: list[Any]
+    watchers: list[statement_hook.Watcher]
     _on_loan = False
     _own = 0  # the id of the pool's object, from the first loan on
     _borrower = 0  # the id of the handler's object, while that may send
-    _opening = _BEGIN.encode()
-    _threshold: int | None = None
+    _holds = False  # whether the session may hold what a handler has left
+    _last_for: ClaimedJob | None = None
     is_wanted: Callable[[], bool] = bool
     """Says whether another handler waits for this connection."""
-    must_let_go = False
-    """Whether the session may hold what would block others after the loan."""
     begun_ahead = False
     """Whether the transaction of the next loan is open. Then it must be lent at once, or closed."""
 
-    def _owns_session(self, limits: list[tuple[str]]) -> None:
-        """Let each loan reset the session. The server knows the settings *limits*."""
-        self._threshold = self.prepare_threshold
-        # A transaction of its own: a rollback of the handler must not bring the old settings back.
-        self._opening = f"begin; {reset_of(name for (name,) in limits)}; commit; {_BEGIN}".encode()
+    def _noting(self) -> PQGen[None]:
+        """Note how the connection was opened."""
+        self._is_pooled = self.prepare_threshold is None
+        self._opened = {name: getattr(self, name) for name in (*_FACTORIES, "prepare_threshold")}
+        self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
+        self._reads = statement_hook.patch.on
+        [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
+        self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
+        if not self._is_pooled:
+            self._found = self._settings(*(yield from self._asking(session_state.settings(self._custom))))
+            # A transaction of its own: a rollback of the handler must not bring the old settings back.
+            self._opening = "; ".join(["begin", *session_state.reset(self._found, self._custom), "commit", _BEGIN])
 
-    def _lend(self) -> Self:
-        """Return the object for the handler. It shares all attributes with this one."""
-        self.statement_checks = [_check]
-        self._adapters = None  # the driver copies its global ones at the next use
-        self.prepare_threshold = self._threshold
-        self._notice_handlers, self._notify_handlers = [], []
-        self._on_loan, self.begun_ahead = True, False
-        lent = object.__new__(type(self))
-        lent.__dict__ = self.__dict__
+    def _settings(self, result: pq.abc.PGresult) -> dict[str, str]:
+        return dict(zip(self._column(result, 0), self._column(result, 1), strict=True))
+
+    def _goes_on(self, job: ClaimedJob | None) -> bool:
+        return job is not None and job is self._last_for and session_state.lasts_for_run()
+
+    def _lend(self, job: ClaimedJob | None) -> Self:
+        """Return the object for the handler of *job*."""
+        for name, value in self._opened.items():
+            setattr(self, name, value)
+        self._last_for = job
+        self.watchers = [self._check]
+        self._on_loan, self._holds, self.begun_ahead = True, True, False
+        lent: Self = self if self._twins is None else self._twins.of(self)
         self._own, self._borrower = id(self), id(lent)
         return lent
+
+    def _check(self, statement: Any, parameters: object) -> PQGen[None] | None:
+        if statement is None:
+            return None
+        if ends_transaction(text := text_of(statement, self)):
+            raise psycopg.ProgrammingError(
+                f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
+                f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
+            )
+        if self._is_pooled:
+            return noting(self, custom_settings(text, parameters), self._found)
+        return None
 
     @property
     def _is_returned(self) -> bool:
@@ -113,37 +117,67 @@ class _Loans:
                 "other jobs use it now. Move the statement into the block, or open a connection of your own"
             )
         if self._on_loan:
-            if self.pgconn.transaction_status == _IDLE:  # the handler has used `pgconn`
+            if self.pgconn.transaction_status == _IDLE:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
-            show(self, self.statement_checks, gen)
+            gen = statement_hook.show(self.watchers, gen, reads=self._reads)
         return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
 
     def __del__(self, *args: Any, **kwargs: Any) -> None:
         if self._own in (0, id(self)):  # the driver warns of a connection that is left open
             super().__del__()  # type: ignore[misc]
 
-    def _beginning(self) -> PQGen[None]:
-        self.pgconn.send_query(self._opening)
-        results = yield from execute(self.pgconn)
-        self._raise_first(results)
+    def _sending(self, *statements: str) -> PQGen[_Results]:
+        self.pgconn.send_query("; ".join(statements).encode())
+        results: _Results = yield from execute(self.pgconn)
+        return results
+
+    def _asking(self, *statements: str) -> PQGen[_Results]:
+        results = yield from self._sending(*statements)
+        raise_first(self, results)
+        return results
+
+    def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
+        return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
+
+    def _beginning(self, job: ClaimedJob | None) -> PQGen[None]:
+        if self._is_pooled or self._goes_on(job):
+            # A transaction of its own: the handler may want to send SET TRANSACTION first.
+            results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
+            if self._is_pooled:
+                self._found = self._settings(results[1])
+            elif job and (self._settings(results[1]) != self._found or self._opened["prepare_threshold"] is None):
+                session_state.has_lasted(job.kind)
+        else:
+            results = yield from self._asking(self._opening)
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
+    def _closing(self) -> list[str]:
+        """What follows the end of the transaction, in its round trip: afterwards a pooler gives the session away."""
+        return [*session_state.LET_GO, *(session_state.restore(self._found) if self._is_pooled else ())]
+
+    def _closed_by(self, results: _Results) -> None:
+        """Take the answers from those of `_closing` on. If one is an error, the end of the session does the rest."""
+        self._holds = False
+        if not results or any(one.status == pq.ExecStatus.FATAL_ERROR for one in results):
+            self.pgconn.finish()
+        elif results[0].get_value(0, 0) == b"t":  # a prepared statement may not fit the next table of that name
+            self._opened["prepare_threshold"] = None
+
     def _committing(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
-        session = self.pgconn
-        if session.pipeline_status or getattr(self, "_num_transactions", 0):
+        if self.pgconn.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
         self._borrower = 0  # a task of the handler that waits for the lock would send in the next loan
-        yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text)
+        yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text.decode())
 
-    def _in_one_text(self, last: bytes) -> PQGen[None]:
+    def _in_one_text(self, last: str) -> PQGen[None]:
         # Behind a pooler, other clients must get the session between two transactions.
-        ahead = self._threshold is not None and not self.must_let_go and self.is_wanted()
-        self.pgconn.send_query(b"%b; commit; %b" % (last, self._opening if ahead else b""))
-        results = yield from execute(self.pgconn)
-        self._raise_first(results[:2])
+        ahead = not self._is_pooled and self.is_wanted()
+        results = yield from self._sending(last, "commit", *self._closing(), self._opening if ahead else "")
+        raise_first(self, results[:2])
+        self._closed_by(results[2:])
         if ahead and _accepts_writes(results):
             self.begun_ahead = True
         elif ahead:
@@ -154,54 +188,57 @@ class _Loans:
         values = [None if (one := parameters[name]) is None else str(one).encode(encoding) for name in last.parameters]
         if not _HAS_PIPELINE or session.transaction_status != pq.TransactionStatus.INTRANS:
             session.send_query_params(last.text, values)
-            self._raise_first((yield from execute(session)))
-            session.send_query(b"commit")
-            self._raise_first((yield from execute(session)))
+            raise_first(self, (yield from execute(session)))
+            yield from self._ending("commit")
             return
         # It is not prepared: the driver removes all prepared statements after a rollback.
         session.enter_pipeline_mode()
         session.send_query_params(last.text, values)
-        session.send_query_params(b"commit", None)
+        for text in (others := ("commit", *self._closing())):
+            session.send_query_params(text.encode(), None)
         session.pipeline_sync()
         yield from send(session)
-        results: list[pq.abc.PGresult] = []
+        results: _Results = []
         try:
-            for _ in ("statement", "commit", "sync"):
+            for _ in ("statement", *others, "sync"):
                 results += yield from fetch_many(session)
             session.exit_pipeline_mode()
         finally:
-            self._raise_first(results)  # it says why the server has closed the connection
+            raise_first(self, results[:2])  # it says why the server has closed the connection
+        self._closed_by(results[2:])
 
-    def _has_to_let_go(self) -> bool:
-        asked, self.must_let_go = self.must_let_go, False
-        return asked and self._threshold is not None and self.is_reusable  # a pooler would choose another session
+    def _ending(self, how: str) -> PQGen[None]:
+        results = yield from self._sending(how, *self._closing())
+        raise_first(self, results[:1])
+        self._closed_by(results[1:])
 
-    def _letting_go(self) -> PQGen[None]:
-        """Release the locks of the session. If that fails, the end of the session does it."""
-        try:
-            self.pgconn.send_query(_LET_GO)
-            self._raise_first((yield from execute(self.pgconn)))
-        except psycopg.Error:
-            self.pgconn.finish()
+    def _ends(self, *, commit: bool) -> list[Callable[[], Any]]:
+        """The loan is over. Return what has to be called, and on an async connection awaited."""
+        self._on_loan, self._borrower = False, 0
+        conn: Any = self
+        if not self._holds or self.pgconn.status != pq.ConnStatus.OK:
+            return []
+        how = "commit" if commit else "rollback"
+        if self._is_pooled and not connection_twin.open_blocks(self):
+            return [partial(conn._run, self._ending(how))]
+        # The driver must know of a rollback, because of its prepared statements.
+        return [getattr(conn, how), partial(conn._run, self._ending("select"))]
 
-    def _raise_first(self, results: list[pq.abc.PGresult]) -> None:
-        for result in results:
-            if result.status == _FAILED:
-                closed = self.pgconn.status != pq.ConnStatus.OK
-                raise error_from_result(result, encoding="utf-8" if closed else self.info.encoding)
+    def _failed_to_end(self, error: psycopg.Error, *, commit: bool) -> None:
+        """A failed rollback is only logged: it would hide its cause."""
+        if commit:
+            raise error
+        _log.warning("error ignored in rollback on %s: %s", self, error)
 
     def _check_not_lent(self, what: str) -> None:
         if self._on_loan and not self._is_returned:
             raise psycopg.ProgrammingError(f"Explicit {what}() forbidden in the transaction of a job: {_HOW_IT_ENDS}")
 
-    def _needs_end(self) -> bool:
-        self._on_loan, self._borrower = False, 0
-        return not self.is_reusable and self.pgconn.status == pq.ConnStatus.OK
-
     @property
     def is_reusable(self) -> bool:
-        """Whether it works, as far as is known, and is in no transaction of a handler."""
-        return self.begun_ahead or (self.pgconn.transaction_status == _IDLE and not self.pgconn.pipeline_status)
+        """Whether it works, as far as is known, and holds nothing of a handler."""
+        is_idle = self.pgconn.transaction_status == _IDLE and not self.pgconn.pipeline_status
+        return self.begun_ahead or (is_idle and not self._holds)
 
 
 class AsyncLentConnection(_Loans, AsyncServerConnection):
@@ -211,12 +248,15 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         """Set up a new connection."""
         await self.set_autocommit(True)
         await set_up(self, "0")
-        if self.prepare_threshold is not None:
-            self._owns_session(await (await self.execute(KNOWN_LIMITS, prepare=False)).fetchall())
+        await self._run(self._noting())
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
-    async def begin_loan(self, patience_s: float) -> Self:
+    async def _run(self, gen: PQGen[None]) -> None:
+        async with self.lock:
+            await wait_or_close(self, gen)
+
+    async def begin_loan(self, patience_s: float, job: ClaimedJob | None) -> Self:
         """Begin the transaction of a handler, and return the handler's object.
 
         If this is cancelled, or takes longer than *patience_s*, it hangs up.
@@ -227,12 +267,10 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         if not self.begun_ahead:
             limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
             try:
-                async with self.lock:
-                    await wait_or_close(self, self._beginning())
+                await self._run(self._beginning(job))
             finally:
                 limit.cancel()
-        self.row_factory, self.cursor_factory = tuple_row, psycopg.AsyncCursor
-        return self._lend()
+        return self._lend(job)
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
@@ -240,24 +278,12 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
             await self.wait(self._committing(last, parameters))
 
     async def end_loan(self, *, commit: bool) -> None:
-        """End the transaction, unless `commit_after` has. A failed rollback is only logged: it would hide its cause."""
+        """End the transaction, unless `commit_after` has."""
         try:
-            await self._end(commit=commit)
-        finally:
-            if self._has_to_let_go():
-                async with self.lock:
-                    await wait_or_close(self, self._letting_go())
-
-    async def _end(self, *, commit: bool) -> None:
-        if not self._needs_end():
-            return
-        if commit:
-            await self.commit()
-            return
-        try:
-            await self.rollback()
+            for end in self._ends(commit=commit):
+                await end()
         except psycopg.Error as error:
-            _log.warning("error ignored in rollback on %s: %s", self, error)
+            self._failed_to_end(error, commit=commit)
 
     async def commit(self) -> None:
         """Commit, unless a handler calls this."""
@@ -282,42 +308,30 @@ class LentConnection(_Loans, ServerConnection):
         """Set up a new connection."""
         self.autocommit = True
         set_up_sync(self, "0")
-        if self.prepare_threshold is not None:
-            self._owns_session(self.execute(KNOWN_LIMITS, prepare=False).fetchall())
+        self._run(self._noting())
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 
-    def begin_loan(self) -> Self:
-        """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
+    def _run(self, gen: PQGen[None]) -> None:
         with self.lock:
-            self.wait(self._beginning())
-        self.row_factory, self.cursor_factory = tuple_row, psycopg.Cursor
-        return self._lend()
+            self.wait(gen)
+
+    def begin_loan(self, job: ClaimedJob | None) -> Self:
+        """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
+        self._run(self._beginning(job))
+        return self._lend(job)
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails."""
-        with self.lock:
-            self.wait(self._committing(last, parameters))
+        self._run(self._committing(last, parameters))
 
     def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
         try:
-            self._end(commit=commit)
-        finally:
-            if self._has_to_let_go():
-                with self.lock:
-                    self.wait(self._letting_go())
-
-    def _end(self, *, commit: bool) -> None:
-        if not self._needs_end():
-            return
-        if commit:
-            self.commit()
-            return
-        try:
-            self.rollback()
+            for end in self._ends(commit=commit):
+                end()
         except psycopg.Error as error:
-            _log.warning("error ignored in rollback on %s: %s", self, error)
+            self._failed_to_end(error, commit=commit)
 
     def commit(self) -> None:
         """Commit, unless a handler calls this."""
@@ -335,7 +349,7 @@ class LentConnection(_Loans, ServerConnection):
             super().close()
 
 
-def _accepts_writes(of_opening: list[pq.abc.PGresult]) -> bool:
+def _accepts_writes(of_opening: _Results) -> bool:
     return of_opening[-1].status == pq.ExecStatus.TUPLES_OK and of_opening[-1].get_value(0, 0) == b"off"
 
 

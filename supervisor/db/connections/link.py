@@ -26,7 +26,7 @@ waiting for notifications (listener.py).
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -101,11 +101,6 @@ select %(direct)s or pg_backend_pid() = %(pid)s::int,
 _READ_ONLY: Final = """
 select set_config('default_transaction_read_only', 'on', false) where %(direct)s or pg_backend_pid() = %(pid)s::int
 """
-_HANDLER_LIMITS: Final = {**_LIMITS, "statement_timeout": "0"}
-KNOWN_LIMITS: Final = (
-    f"select name from unnest(array{list(_HANDLER_LIMITS)}) as name where current_setting(name, true) is not null"
-).encode()
-"""Asks which of the limits of a handler's session the server knows."""
 
 
 def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: float) -> str:
@@ -277,15 +272,6 @@ async def check_writable(conn: AsyncConnection) -> None:
     row = await (await conn.cursor(row_factory=tuple_row).execute(REFUSES, prepare=False)).fetchone()
     if row is None or row[0]:
         raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
-
-
-def reset_of(limits: Iterable[str]) -> str:
-    """The statements that undo what a handler has left in a session. *limits* is the answer to KNOWN_LIMITS.
-
-    `reset all` leaves the role alone, and also undoes our own limits.
-    """
-    ours = [f"set {name} = '{_HANDLER_LIMITS[name]}'" for name in limits]
-    return "; ".join(["reset session authorization", "reset role", "reset all", "close all", "discard temp", *ours])
 
 
 class Link:

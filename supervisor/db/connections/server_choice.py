@@ -27,7 +27,7 @@ from psycopg.abc import PQGen
 from psycopg.conninfo import conninfo_attempts, conninfo_attempts_async, conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
-from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable
+from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable, cancellably
 from supervisor.runtime import secrets
 
 _PUT_OFF_S: Final = 60.0
@@ -92,7 +92,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
             try:
                 # The driver's time limit covers only the connecting. This one covers the question about writes too.
                 async with asyncio.timeout(target.timeout_s + 1):
-                    conn = await super().connect(make_conninfo("", **attempt), **options)
+                    conn = await cancellably(super().connect(make_conninfo("", **attempt), **options))
                     _opened.add(conn)
                     if target.writes:
                         try:
@@ -113,10 +113,6 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
         raise _summary(errors)
 
     if DRIVER_LOSES_CANCELLATIONS:
-
-        @classmethod
-        def _connect_gen(cls, *args: Any, **options: Any) -> Any:
-            return cancellable(super()._connect_gen(*args, **options))
 
         async def wait(self, gen: PQGen[Any], *limits: Any, **named: Any) -> Any:
             """Wait as the driver does, but lose no cancellation."""

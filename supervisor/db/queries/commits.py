@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.operation import Block, Statement
+from supervisor.db.connections import session_state
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -68,8 +69,6 @@ select set_config(s.key, s.value, false)
  where current_setting(s.key, true) <> s.value
    and s.key not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 """
-
-_SETTERS: Final = "select p.prosrc from pg_catalog.pg_proc p where p.oid >= 16384 and p.prosrc ~* 'set_config|local'"
 
 # No statement puts constraints back into their initial mode, so those that begin as immediate are named.
 _CHECK: Final = """
@@ -134,7 +133,7 @@ def _check() -> Operation[None]:
 
 def setters() -> Operation[list[str]]:
     """The source of the functions that may change a setting."""
-    return [row[0] for row in (yield Statement(_SETTERS))]
+    return [row[0] for row in (yield Statement(session_state.setters(always=True)))]
 
 
 def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
@@ -153,7 +152,7 @@ def as_at_commit(before: BeforeBlock) -> Operation[None]:
 
 
 def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]:
-    """Reset the session after a block that was a real transaction. Behind a pooler it stays, as in a worker."""
+    """Reset the session after a block that was a real transaction. A pooler has given it away by then."""
     [(is_own,)] = yield own_session
     if is_own:
         yield from _reset(before, _RESTORE_SESSION)
@@ -170,6 +169,8 @@ def unlock(before: BeforeBlock) -> Operation[None]:
 
 
 def _reset(before: BeforeBlock, restore: str) -> Operation[None]:
+    if session_state.lasts_for_run():
+        return
     for (ending,) in (yield Statement(_LEFTOVERS)):
         if ending not in before.leftovers:
             yield Statement(ending)

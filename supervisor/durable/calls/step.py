@@ -22,9 +22,11 @@ from dataclasses import dataclass
 from types import FunctionType
 from typing import Any, Final
 
+from supervisor import compatibility
 from supervisor.adapters import step_writes
 from supervisor.durable.branches.tree import follow, here
 from supervisor.durable.calls.caller import Caller, UserCall
+from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
 from supervisor.durable.journal.call import Call, Procedure, Unsure
 from supervisor.durable.values import stored_errors
@@ -81,16 +83,16 @@ class StepFunction:
         call, conductor = self.call, self.steps.conductor
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             yield from self._change_key(key)
-        began, finding = time.monotonic(), self.find is not None and call.in_doubt
-        call.this_try = object()
-        trying.set(call.this_try)
+        one = call.this_try = Try(self.steps, call)
+        one.encode, one.finds, began = self._encoded, self.find is not None and call.in_doubt, one.began
+        trying.set(one)
         try:
-            value = (yield Invocation(self, "find", self.find, began)) if self.find is not None and finding else None
+            value = (yield Invocation(self, "find", self.find, one)) if self.find is not None and one.finds else None
             if value is None:
-                finding, call.in_doubt = False, True
+                one.finds, call.in_doubt = False, True
                 if conductor.must_stop():
                     raise Waiting
-                value = yield Invocation(self, "step", self.function, began)
+                value = yield Invocation(self, call.kind, self.function, one)
             elif isinstance(value, Found):
                 value = value.value
         except (Exception, SystemExit) as error:
@@ -101,17 +103,18 @@ class StepFunction:
             self.steps.calls.ended(call.name, self.function, began, error)
             if not self.outlives:
                 self.try_ended(returned=False)
+            yield from one.stop_if_unsure(error)
             yield conductor.give_up(call)
             raise
         else:
             self.steps.calls.ended(call.name, self.function, began)
             try:
-                value = self.returned(value, began)
+                value = self.returned(value, one)
             except InvalidStep as unstorable:
                 yield conductor.stop_at(call, unstorable, note=True)
             yield conductor.end(call)
             return value
-        yield from self._failed(raised, began, finding=finding)
+        yield from self._failed(raised, one)
         return None
 
     def _change_key(self, key: str) -> Procedure:
@@ -131,16 +134,14 @@ class StepFunction:
         if (streams := self.steps.conductor.notes.streams) is not None:
             streams.try_ended(self.call, returned=returned)
 
-    def returned(self, value: object, began: float) -> Any:
+    def returned(self, value: object, one: Try) -> Any:
         """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
-        call, ran_s = self.call, time.monotonic() - began
+        call, ran_s = self.call, time.monotonic() - one.began
         self.try_ended(returned=True)
+        if one.row is not None and one.row.state == "done":
+            return one.value
         try:
-            if (text := self.form.as_it_is(value)) is None:
-                try:
-                    text, value = self._stored(value, by_name=False)
-                except Unstorable:  # a model may write other fields than it reads
-                    text, value = self._stored(value, by_name=True)
+            text, value = self._encoded(value)
         except Unstorable as error:
             reason = f"the function ran, but what it returned cannot be stored: {error}"
             call.ends("begun", None, ran_s, reason)
@@ -148,6 +149,14 @@ class StepFunction:
             raise call.unanswered(self.steps.run.job, reason) from error
         call.ends("done", text, ran_s)
         return value
+
+    def _encoded(self, value: object) -> tuple[str, Any]:
+        if (text := self.form.as_it_is(value)) is not None:
+            return text, value
+        try:
+            return self._stored(value, by_name=False)
+        except Unstorable:  # a model may write other fields than it reads
+            return self._stored(value, by_name=True)
 
     def _stored(self, value: object, *, by_name: bool) -> tuple[str, Any]:
         """The text of *value*, and what is read back from it. Raises Unstorable."""
@@ -157,11 +166,12 @@ class StepFunction:
             raise Unstorable(loss)
         return text, read
 
-    def _failed(self, error: BaseException, began: float, *, finding: bool) -> Procedure:
-        call, conductor = self.call, self.steps.conductor
+    def _failed(self, error: BaseException, one: Try) -> Procedure:
+        call, conductor, began, finding = self.call, self.steps.conductor, one.began, one.finds
         ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
+        yield from one.stop_if_unsure(error)
         call.step = call.stored._replace(failures=call.stored.failures + counts)
         # The other side may still be working on a call that was not answered in time.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
@@ -180,12 +190,12 @@ class StepFunction:
 
 @dataclass(slots=True)
 class Invocation(UserCall):
-    """Call the user's function for a step: *what* is "step", or "find" to learn whether it has happened."""
+    """Call the user's function for a step: *what* is its kind, or "find" to learn whether it has happened."""
 
     of: StepFunction
     what: str
     function: Callable[..., Any]
-    began: float
+    one: Try
 
     def in_thread(self) -> Any:
         """Call it in the thread of its branch."""
@@ -194,8 +204,11 @@ class Invocation(UserCall):
         try:
             of_django = host.open_connections()
             with host.span(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
-                value = self.function(*self.of.args)
-                return host.steps.await_for_thread(self._in_time(value)) if inspect.isawaitable(value) else value
+                if _is_async(self.function):
+                    return host.steps.await_for_thread(self._in_time(self._coroutine()))
+                if inspect.isawaitable(value := self.one.plain(self.function, *self.of.args)):
+                    return host.steps.await_for_thread(self._in_time(self.one.awaited(value)))
+                return value
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
@@ -205,24 +218,31 @@ class Invocation(UserCall):
         call, function = self.of.call, self.function
         outer = inside_step.set(call)
         try:
-            with self.of.steps.host.span(self.what, call.name, call.stored.number), self._guard(()):
-                if call.in_series and not call.only_asks and _is_async(function):
-                    return await self._in_task()
-                if self.of.timeout_s is None:
-                    return await (function(*self.of.args) if _is_async(function) else self._in_executor())
-                with self._limit():
-                    work = self._in_time(function(*self.of.args)) if _is_async(function) else self._in_executor()
-                    return await work
+            with self.of.steps.host.span(self.what, call.name, call.stored.number):
+                async with self._guard(()):
+                    if call.in_series and not call.only_asks and _is_async(function):
+                        return await self._in_task()
+                    if self.of.timeout_s is None:
+                        return await (self._coroutine() if _is_async(function) else self._in_executor())
+                    with self._limit():
+                        return await (self._in_time(self._coroutine()) if _is_async(function) else self._in_executor())
         finally:
             inside_step.reset(outer)
             self.of.steps.run.check_whole()
 
-    def _guard(self, of_django: Collection[Any]) -> AbstractContextManager[None]:
+    def _coroutine(self) -> Any:
+        return self.one.of_async(self.function, *self.of.args)
+
+    def _guard(self, of_django: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
         """Refuse writes in the transactions around the step: the job's, and those on the connections *of_django*."""
         run = self.of.steps.run
         if run.ends_on is None and not of_django:
             return _NO_BLOCK
-        return step_writes.refused(run.job.kind, self.of.call.label, run.ends_on, of_django)
+        return step_writes.StepWrites(run.ends_on, of_django, self._refuse_writes)
+
+    def _refuse_writes(self) -> None:
+        if not compatibility.keeps("step_in_transaction", kind := self.of.steps.run.job.kind):
+            raise InvalidStep(kind, self.of.call.label, step_writes.REASON)
 
     def _limit(self) -> AbstractContextManager[None]:
         return _NO_BLOCK if self.of.timeout_s is None else self._limited(self.of.timeout_s)
@@ -258,7 +278,7 @@ class Invocation(UserCall):
 
     async def _in_task(self) -> Any:
         """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
-        work = asyncio.Task(self.function(*self.of.args))  # past the task factory: it is no branch
+        work = asyncio.Task(self._coroutine())  # past the task factory: it is no branch
         try:
             return await asyncio.shield(work)
         except asyncio.CancelledError:
@@ -275,13 +295,13 @@ class Invocation(UserCall):
         except asyncio.CancelledError:
             self._outlives(work)
             raise
-        return await self._in_time(value) if inspect.isawaitable(value) else value
+        return await self._in_time(self.one.awaited(value)) if inspect.isawaitable(value) else value
 
     def _unless_ended(self) -> Any:
         """Call it, unless its step was cancelled while it waited for a thread."""
         if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
             raise Waiting
-        value = self.function(*self.of.args)
+        value = self.one.plain(self.function, *self.of.args)
         self.of.steps.run.check_whole()
         return value
 
@@ -294,7 +314,7 @@ class Invocation(UserCall):
         """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
         conductor = self.of.steps.conductor
         conductor.outliving.discard(work)
-        if work.cancelled() or work.exception() is not None or self.what != "step":
+        if work.cancelled() or work.exception() is not None or self.what == "find":
             self.of.try_ended(returned=False)
             return
         if inspect.iscoroutine(value := work.result()):
@@ -302,7 +322,7 @@ class Invocation(UserCall):
             self.of.try_ended(returned=False)
             return
         with suppress(InvalidStep):  # the step says so, and the run that needs the value stops at it
-            self.of.returned(value, self.began)
+            self.of.returned(value, self.one)
         conductor.notes.add(self.of.call)
         conductor.poke()
 
@@ -326,7 +346,7 @@ def is_out_of_time() -> bool:
 def _is_async(function: Callable[..., Any]) -> bool:
     if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
         return True  # the usual case, at a third of the cost
-    return inspect.iscoroutinefunction(function)
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 def _timed_out(error: BaseException) -> bool:

@@ -22,7 +22,6 @@ from supervisor.durable.calls import gather, undo
 from supervisor.durable.calls.caller import Caller
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
-from supervisor.durable.calls.transaction import WorkerStepTransaction
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.origin import digest_of_jobs
 from supervisor.durable.values.forms import ANYTHING, form_of
@@ -45,6 +44,7 @@ from supervisor.model.steps import (
 
 if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
+    from supervisor.model.job import StepTransaction
 
 _LOOK_S: Final = 0.002
 
@@ -64,6 +64,8 @@ class WorkerSteps(Caller):
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
         timeout: Seconds | None,
+        *,
+        kind: str = "step",
     ) -> Any:
         """Run *function* once, or give what came of it in an earlier run."""
         if not callable(function):  # a coroutine, as of step("charge", charge(order))
@@ -75,8 +77,9 @@ class WorkerSteps(Caller):
         except Unstorable as error:
             self.refuse(name, str(error))
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
-        call = self.new_call(name, "step", args, function)
-        call.announced = find is not None or (self.run.handler is not None and self.run.handler.when_dead is not None)
+        call = self.new_call(name, kind, args, function)
+        is_followed = self.run.handler is not None and self.run.handler.when_dead is not None
+        call.announced = find is not None or (is_followed and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
@@ -86,10 +89,11 @@ class WorkerSteps(Caller):
         """Take back a step of the job that this one follows."""
         return undo.undo(self, finished, as_step)
 
-    def transaction(self, name: str, timeout: Seconds | None = None) -> WorkerStepTransaction:
-        """A transaction whose writes commit together with the step."""
-        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
-        return WorkerStepTransaction(self, self.new_call(name, "transaction"), limit_s)
+    def transaction(self, name: str, timeout: Seconds | None = None) -> StepTransaction:
+        """Refuse a block: only a guess could tell what a later run misses by skipping it."""
+        self.refuse(
+            name, f"in a strict handler a transaction is a function: job.step_transaction({name!r}, function, *args)"
+        )
 
     def sleep(self, name: str, duration: Seconds) -> Any:
         """Go on after *duration*."""

@@ -1,248 +1,224 @@
-"""A step whose effect is the handler's own writes: both commit together, so it happens exactly once.
+"""The transaction of a step: what a try writes commits together with the step, so it happens exactly once.
 
-    an earlier run has committed it      the block is left at the first use of its connection; `value` is as stored
-    it was rolled back by an error       that error is raised again, before the block
+    the first block of the try begins it --> further blocks are savepoints --> the function returns --> commit
+                                                                               the function raises --> rollback
+
+A block in another thread or event loop than the function cannot wait for that, because other jobs use the thread too.
+It commits at its own end, with the mark that the function must not be called again.
 
 Always true: if it is unknown whether the commit went through, the run ends, and the next one reads the answer.
 
-Elsewhere: the connection of a block that is left (db/connections/committed_step.py); what a run misses by that
-(inferred/skipped_block.py); its timeout (transaction_timeout.py).
+Elsewhere: calling the function (step.py); the connection (`Host.transaction`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
+import threading
 import time
-from types import FrameType, TracebackType
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import sqlstate
-from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
-from supervisor.db.queries.last_statement import LastStatement
-from supervisor.db.queries.steps import StepNote, noted
-from supervisor.durable.calls.caller import Caller
-from supervisor.durable.calls.transaction_timeout import BlockLimit
-from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, digest_of_block
-from supervisor.durable.journal.call import Call, Procedure
-from supervisor.durable.journal.origin import NO_DIGEST
-from supervisor.durable.values import stored_errors
-from supervisor.durable.values.forms import ANYTHING
-from supervisor.errors import InvalidStep, LeaseLost
-from supervisor.model.outcome import InDoubt, Outcome, is_failure
-from supervisor.model.return_values import Unstorable
-from supervisor.model.steps import MAX_STEP_BYTES, Waiting, inside_step
+from supervisor.adapters.psycopg import async_transaction
+from supervisor.db.queries.steps import StepNote, StoredStep
+from supervisor.durable.calls.stream import trying
+from supervisor.errors import LeaseLost
+from supervisor.model.job import InStep, Lend
+from supervisor.model.outcome import Outcome
+from supervisor.model.steps import Waiting, inside_step
 from supervisor.model.transitions import JobEvent
-from supervisor.worker.transactions import HandlerTransaction
 
-_STOP: Final = "stop"
+if TYPE_CHECKING:
+    from supervisor.durable.calls.caller import Caller
+    from supervisor.durable.host import Commit, Run
+    from supervisor.durable.journal.call import Call, Procedure
+
 KEEP_VALUE: Final = (
-    "Keep what the block reads in the step's value: tx = job.step_transaction(name), set tx.value in the block, and "
-    "read tx.value after it"
+    "Keep what the block reads in the step's value: make it a function of the connection, and write "
+    "value = job.step_transaction(name, function, *args). Or set tx.value in the block of tx = "
+    "job.step_transaction(name)"
 )
 
 
-class WorkerStepTransaction(HandlerTransaction):
-    """See `Job.step_transaction`.
+class Writes:
+    """What one try of *call* writes in the database of the queue. Most tries write nothing there."""
 
-    Attributes:
-        value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
-    """
+    conn: Any = None
+    """The connection, while the transaction is open."""
+    waits = False
+    """Whether its first block has ended, and it waits for the function."""
+    place: tuple[int, bool] | None = None
+    """The thread in which the function runs, and whether it is async."""
+    row: StoredStep | None = None
+    """What is stored with the commit, from its start on. None again if the database has refused it."""
+    committed = False
+    after: tuple[Callable[[], Any], ...] = ()
+    """What is to be called after the commit."""
+    _open: Commit | None = None
+    _kind = (True, False)  # whether the connection is the worker's, and whether it is async
+    _no_connection: BaseException | None = None
 
-    def __init__(self, steps: Caller, call: Call, timeout_s: float | None) -> None:
-        super().__init__(steps.run, steps.host.transactions)
+    def __init__(self, steps: Caller, call: Call) -> None:
+        self.call = call
+        self.run = steps.run
+        self.began = time.monotonic()
         self._steps = steps
-        self._call = call
-        self._timeout_s = timeout_s
-        self._limit: BlockLimit | None = None
-        self._used = False
-        self._began = 0.0
-        self._accepted = False
-        self._changes: list[str] = []
-        self.value: Any = None
 
-    async def __aenter__(self) -> Any:
-        if not await self._steps.on_loop(self._next(), self._begin(sys._getframe(1))):
-            return AsyncCommittedConnection.make()
+    # ---- the start
+
+    def wait(self, *, is_async: bool) -> bool:
+        """The first block has ended. Return whether the transaction stays open until the function returns."""
+        self.waits = self.place == (threading.get_ident(), is_async)
+        return self.waits
+
+    def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
+        """Whether a block is a part of the open transaction. Raises InvalidStep if it cannot commit with the step."""
+        if self.call.this_try is not self:
+            self._steps.refuse(self.call.label, "a transaction began after its function had ended: wait for it there")
+        if self._open is not None and (self.conn is None or self._kind != (lend is None, is_async)):
+            reason = "it has two transactions on different connections, and can commit with only one: make two steps"
+            self._steps.refuse(self.call.label, reason)
+        return self._open is not None
+
+    def begin(self, lend: Lend | None = None) -> Any:
+        """Begin the transaction, and return its connection."""
+        with self._beginning(lend, is_async=False) as transaction:
+            self.conn = transaction.__enter__()
+        return self.conn
+
+    async def begin_async(self, lend: Lend | None = None) -> Any:
+        """Do what `begin` does, on an async connection."""
+        with self._beginning(lend, is_async=True) as transaction:
+            self.conn = await transaction.__aenter__()
+        return self.conn
+
+    @contextmanager
+    def _beginning(self, lend: Lend | None, *, is_async: bool) -> Iterator[Commit]:
+        self._open = self._steps.host.transaction(self.run, self._note, lend)
+        self._kind, self.after, self.committed = (lend is None, is_async), (), False
         try:
-            conn = await super().__aenter__()
+            yield self._open
         except BaseException as error:
-            await self._steps.on_loop(self._call, self._end(error, entered=False))
+            self._open, self._no_connection = None, error if isinstance(error, Exception) else None
             raise
-        if self._timeout_s is not None:
-            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
-            await self._limit.begin_on_loop()
-        return conn
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        if self._call.delivered:
-            return self._skipped(error)
-        late = None if self._limit is None else await self._limit.end_on_loop(error)
-        if late is not None:
-            kind, error, trace = type(late), late, late.__traceback__
-        self._changes = self._watch.changes(failed=error is not None)
-        try:
-            caught = await super().__aexit__(kind, error, trace)
-        except BaseException as refused:
-            await self._steps.on_loop(self._call, self._end(refused))
-            raise
-        await self._steps.on_loop(self._call, self._end(None if caught else error))
-        if late is not None:
-            raise late
-        return caught
+    # ---- the end
 
-    def __enter__(self) -> Any:
-        if not self._steps.in_thread(self._next(), self._begin(sys._getframe(1))):
-            return CommittedConnection.make()
+    def done(self, value: str, again: str | None = None) -> StoredStep:
+        """The row of the step with the JSON text *value*."""
+        conductor = self._steps.conductor
+        row = self.call.stored._replace(state="done", value=value, again=again)
+        is_next = conductor.quiet and conductor.notes.streams is None  # else the conductor stores it again, in its turn
+        return row._replace(seen=conductor.journal.next_count()) if is_next else row
+
+    def commit(self, row: Callable[[], StoredStep]) -> None:
+        """Commit, with the *row* of the step. Whatever raises, the transaction is over."""
+        with self._committing(row) as transaction:
+            transaction.__exit__(None, None, None)
+        for one in self.after:
+            one()
+
+    async def commit_async(self, row: Callable[[], StoredStep]) -> None:
+        """Do what `commit` does, on an async connection."""
+        with self._committing(row) as transaction:
+            await transaction.__aexit__(None, None, None)
+        for one in self.after:
+            if inspect.isawaitable(rest := one()):
+                await rest
+
+    def roll_back(self, error: BaseException) -> Any:
+        """Roll back because of *error*, and return whether that only asked for it. On an async connection, await it."""
+        transaction = self._take()
+        return (transaction.__aexit__ if self._kind[1] else transaction.__exit__)(type(error), error, None)
+
+    def _take(self) -> Commit:
+        transaction, self._open, self.conn, self.waits = self._open, None, None, False
+        assert transaction is not None
+        return transaction
+
+    @contextmanager
+    def _committing(self, row: Callable[[], StoredStep]) -> Iterator[Commit]:
+        transaction, before, self._row = self._take(), self.row, row
         try:
-            conn = super().__enter__()
+            yield transaction
         except BaseException as error:
-            self._steps.in_thread(self._call, self._end(error, entered=False))
+            if not (self.committed or (transaction.was_sent and (sqlstate(error) or "08")[:2] in ("08", "57"))):
+                self.row = before
             raise
-        if self._timeout_s is not None:
-            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
-            self._limit.begin_in_thread(conn)
-        return conn
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        if self._call.delivered:
-            return self._skipped(error)
-        late = None if self._limit is None else self._limit.end_in_thread(error)
-        if late is not None:
-            kind, error, trace = type(late), late, late.__traceback__
-        self._changes = self._watch.changes(failed=error is not None)
-        try:
-            caught = super().__exit__(kind, error, trace)
-        except BaseException as refused:
-            self._steps.in_thread(self._call, self._end(refused))
-            raise
-        self._steps.in_thread(self._call, self._end(None if caught else error))
-        if late is not None:
-            raise late
-        return caught
-
-    def _next(self) -> Call:
-        """The call for the block that begins. Each use of this object is a step of its own."""
-        if self._used:
-            self._call = self._steps.new_call(self._call.name, "transaction")
-        self._used, self._accepted = True, False
-        return self._call
-
-    def _begin(self, caller: FrameType) -> Procedure:
-        """Return whether the block has to run."""
-        call, steps = self._call, self._steps
-        call.digest = f"{NO_DIGEST}.{call.digest.partition('.')[2].rstrip('.')}.{digest_of_block(caller)}"
-        yield from steps.ask(call)
-        if call.delivered and call.stored.state == "failed":
-            for name in stored_errors.changed_before(call.stored.value):
-                self._refuse_change(name)
-            raise steps.error_of(call)
-        handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
-        try:
-            self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
-        except Exception as error:  # in memory, the handler would not get this error
-            yield steps.conductor.stop_at(call, error)
-        if call.delivered:
-            steps.skipped_block = call.label
-            self._read_value()
-            return False
-        self._began = time.monotonic()
-        inside_step.set(call)
-        self._span = self._steps.host.span("transaction", call.name, call.stored.number)
-        self._span.__enter__()
-        return True
-
-    def _skipped(self, error: BaseException | None) -> bool:
-        """The block is left that an earlier run has committed. Return whether to swallow *error*."""
-        self._read_value()
-        mark, *changes = (self._call.stored.again or "-").split()
-        if self._call.stored.origin is None:
-            mark, changes = _STOP, self._watch.likely_changes
-        missed = self._watch.missed(changes) if mark == _STOP else None
-        if missed == JUMP:
-            reason = (
-                "its block was left by return, break or continue, but later runs skip it: move that behind the block"
-            )
-            self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
-        if missed is not None:
-            self._refuse_change(missed)
-        return isinstance(error, AlreadyCommitted)
-
-    def _refuse_change(self, name: str) -> None:
-        reason = f"its block has changed {name!r}, which is used after it, but later runs skip the block"
-        self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
-
-    def _read_value(self) -> None:
-        self.value = ANYTHING.decode(self._call.stored.value or "null")
-
-    def _end(self, error: BaseException | None, *, entered: bool = True) -> Procedure:
-        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn.
-
-        Args:
-            entered: False if the worker got no connection. That fails the attempt, whatever the handler catches.
-        """
-        call, conductor = self._call, self._steps.conductor
-        self._span.__exit__(None, error, None)
-        inside_step.set(None)
-        ran_s = time.monotonic() - self._began
-        self._steps.calls.ended(call.name, None, self._began, error)
-        if self._accepted and error is not None and (sqlstate(error) or "08")[:2] in ("08", "57"):
-            if isinstance(error, asyncio.CancelledError):
-                conductor.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
-            yield conductor.stop_at(call, error)
-        elif isinstance(error, LeaseLost | InvalidStep | InDoubt) or (isinstance(error, Exception) and not entered):
-            yield conductor.stop_at(call, error)
-        elif isinstance(error, Exception | SystemExit):
-            call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))
-            changed = [name for name in self._changes if name != JUMP]
-            call.ends(
-                "failed",
-                stored_errors.with_changes(stored_errors.encode(error), changed),
-                ran_s,
-                Outcome.failed(error).error,
-            )
-            call.error = error
-        elif error is not None:
-            if not isinstance(error, GeneratorExit):
-                yield conductor.give_up(call)
-            return
-        elif self._accepted:
-            call.has_row = True
-            self._transactions.step_ended(self._run, "transaction", "done")
-        else:  # the handler has rolled it back on purpose, by psycopg.Rollback
-            call.ends("done", self._text(), ran_s)
-            call.step = call.stored._replace(again=self._mark())
-        yield conductor.end(call)
-        if error is None:
-            self._read_value()
-
-    def _ended(self, accepted: bool) -> None:
-        self._accepted = accepted
-
-    def _last(self) -> LastStatement:
-        return LastStatement("store_steps", noted(self._transactions.session(), [self._note()]), 1)
-
-    def _text(self) -> str:
-        try:
-            return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
-        except Unstorable as error:
-            self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
-
-    def _mark(self) -> str | None:
-        return " ".join([_STOP, *self._changes]) if self._changes else None
+        self.call.step, self.call.has_row = self.row, True
 
     def _note(self) -> StepNote:
-        call, conductor, job = self._call, self._steps.conductor, self._run.job
-        step = call.stored._replace(state="done", value=self._text(), again=self._mark())
-        if conductor.quiet:  # else another branch may be first
-            step = step._replace(seen=conductor.journal.next_count())
-        self._step = step
-        return StepNote(job.id, job.token, step, None, time.monotonic() - self._began, None)
+        job, self.row = self.run.job, self._row()
+        if self.call.this_try is not self or self.call.cancelled_at is not None:  # its thread has outlived the try
+            raise asyncio.CancelledError
+        ran_s = time.monotonic() - self.began if self.row.state == "done" else None
+        return StepNote(job.id, job.token, self.row, None, ran_s, None)
 
-    def _committed(self) -> None:
-        self._call.step = self._step
+    def stop_if_unsure(self, error: BaseException) -> Procedure:
+        """The try has ended with *error*. End the run, unless that is certain to be the outcome of the step."""
+        conductor = self._steps.conductor
+        if self.row is not None and isinstance(error, asyncio.CancelledError):
+            conductor.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
+        if self.row is not None or error is self._no_connection or isinstance(error, LeaseLost):
+            yield conductor.stop_at(self.call, error)
+
+
+def writes_of_caller(run: Run) -> Writes | None:
+    """Those of the try that the caller is in. None outside of the steps of *run*."""
+    call, started_in = inside_step.get(), trying.get()
+    writes = (
+        started_in if isinstance(started_in, Writes) and started_in.call is call else getattr(call, "this_try", None)
+    )
+    return writes if isinstance(writes, Writes) and writes.run is run else None
+
+
+class Block(InStep):
+    """What `job.transaction()`, `job_session` and `job_atomic` are in a step."""
+
+    def __init__(self, writes: Writes, lend: Lend | None = None) -> None:
+        self._writes = writes
+        self._lend = lend
+        self._savepoint: Any = None
+
+    def after_commit(self, call: Callable[[], Any]) -> Any:
+        """Call *call* once the block's writes are committed. If they are already, return what it returns."""
+        if self._writes.conn is None:
+            return call()
+        self._writes.after += (call,)
+        return None
+
+    def has_committed(self) -> None:
+        """Whatever raises from now on, the writes are committed."""
+        self._writes.committed = True
+
+    def __enter__(self) -> Any:
+        if not self._writes.is_open(self._lend, is_async=False):
+            return self._writes.begin(self._lend)
+        self._savepoint = self._writes.conn.transaction()
+        return self._savepoint.__enter__().connection
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if self._savepoint is not None:
+            return bool(self._savepoint.__exit__(kind, error, trace))
+        if error is None and not self._writes.wait(is_async=False):
+            self._writes.commit(self._unanswered)
+        return error is not None and bool(self._writes.roll_back(error))
+
+    async def __aenter__(self) -> Any:
+        if not self._writes.is_open(self._lend, is_async=True):
+            return await self._writes.begin_async(self._lend)
+        self._savepoint = async_transaction(self._writes.conn)
+        return (await self._savepoint.__aenter__()).connection
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if self._savepoint is not None:
+            return bool(await self._savepoint.__aexit__(kind, error, trace))
+        if error is None and not self._writes.wait(is_async=True):
+            await self._writes.commit_async(self._unanswered)
+        return error is not None and bool(await self._writes.roll_back(error))
+
+    def _unanswered(self) -> StoredStep:
+        return self._writes.call.stored._replace(again="answer")

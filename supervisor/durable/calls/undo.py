@@ -32,7 +32,7 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     ended_id = json.loads(steps.run.job.headers).get(FOLLOWS_HEADER)
     if ended_id is None:  # a test or a person has added this job
         return answer
-    schema = steps.host.transactions.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
+    schema = steps.host.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
     note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
     if inspect.iscoroutine(answer):
         return _after(answer, steps, f"undone {label}", note)

@@ -1,4 +1,4 @@
-"""Whether a `with` block is left by `return`, `break` or `continue`. Only the bytecode says so.
+"""What the bytecode says at the end of a `with` block: whether it is left by a jump, and which variables matter.
 
 Elsewhere: why that matters (skipped_block.py).
 """
@@ -17,6 +17,46 @@ _MOST_COMPARED: Final = 40
 def has_jumped(frame: FrameType) -> bool:
     """Whether *frame*, which is leaving a block without an error, goes on elsewhere than after a skipped block."""
     return _jumps(frame.f_code, frame.f_lasti)
+
+
+def used_since(frame: FrameType, offset: int) -> set[str]:
+    """The variables that the code of *frame* names between *offset* and its present place."""
+    steps = dis.get_instructions(frame.f_code)
+    return {name for one in steps if offset < one.offset < frame.f_lasti for name, _ in _uses(one)}
+
+
+def read_after(frame: FrameType) -> set[str]:
+    """The variables whose present values *frame* may still read."""
+    return {name for name in frame.f_locals if _is_read(frame.f_code, frame.f_lasti, name)}
+
+
+@lru_cache(1024)
+def _is_read(code: CodeType, offset: int, name: str) -> bool:
+    compiled: Any = dis.Bytecode(code)
+    steps = list(compiled)
+    places = {one.offset: index for index, one in enumerate(steps)}
+    ahead, passed = {max(index for at, index in places.items() if at <= offset)}, {len(steps)}
+    while ahead := ahead - passed:
+        passed.add(index := ahead.pop())
+        one = steps[index]
+        if (reads := next((reads for used, reads in _uses(one) if used == name), None)) is not None:
+            if reads:
+                return True
+            continue
+        ahead |= {places[entry.target] for entry in compiled.exception_entries if entry.start <= one.offset < entry.end}
+        if one.opcode in dis.hasjrel:
+            ahead.add(places[one.argval])
+        if not one.opname.startswith(("RETURN", "RAISE", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")):
+            ahead.add(index + 1)
+    return False
+
+
+def _uses(one: dis.Instruction) -> list[tuple[str, bool]]:
+    """The variables of an instruction, each with whether it is read. Python 3.13 joins two instructions into one."""
+    if (one.opcode not in dis.haslocal and one.opcode not in dis.hasfree) or one.opname.endswith("CLEAR"):
+        return []
+    reads = [word == "LOAD" for word in one.opname.split("_") if word in ("LOAD", "STORE", "DELETE")]
+    return list(zip(one.argval if isinstance(one.argval, tuple) else [one.argval], reads, strict=False))
 
 
 @lru_cache(1024)

@@ -7,9 +7,10 @@ the block. The run that commits the block notes these, and a later run that miss
 Watched are the variables of the function with the block that are read after it, and the objects that its caller has
 passed to it.
 
-Always true: only names are stored, no values. Without the handler's source code, no variable is watched.
+Always true: only names are stored, no values. Without the handler's source code, all variables are compared, and the
+compiled code says which of them matter.
 
-Elsewhere: jumps (block_exits.py); what follows from all this (calls/transaction.py).
+Elsewhere: jumps (block_exits.py); what follows from all this (transaction_block.py).
 """
 
 from __future__ import annotations
@@ -28,9 +29,8 @@ from operator import length_hint
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-from supervisor.durable.inferred.block_exits import has_jumped
+from supervisor.durable.inferred.block_exits import has_jumped, read_after, used_since
 from supervisor.durable.journal.origin import state_of
-from supervisor.worker.transactions import HandlerTransaction
 
 JUMP: Final = "return"
 """Stands for a jump among the names of variables. No variable has this name."""
@@ -54,6 +54,10 @@ class _Source(NamedTuple):
     digest: str = ""
 
 
+class Unwatched:
+    """An object that has the same state after a skipped block."""
+
+
 class BlockWatch:
     """The variables around one block.
 
@@ -68,6 +72,9 @@ class BlockWatch:
         code = frame.f_code
         self._frame = frame
         self._source = source = _source(code, frame.f_lineno)
+        self._entered_at = None if source.digest else frame.f_lasti
+        if self._entered_at is not None:
+            self._source = source = _Source(used=frozenset(frame.f_locals), read_later=frozenset(frame.f_locals))
         passed = () if code is handler else (*code.co_varnames[: code.co_argcount], *code.co_freevars)
         shared = {*code.co_cellvars, *code.co_freevars} if alone else set()  # an inner function may change these
         watched = (source.used | shared) & source.read_later | source.assigned.intersection(code.co_freevars)
@@ -79,7 +86,7 @@ class BlockWatch:
     def _values(self) -> dict[str, object]:
         local = self._frame.f_locals
         values = {**self._passed, **{name: local.get(name) for name in self._watched}}
-        return {name: one for name, one in values.items() if not isinstance(one, HandlerTransaction)}
+        return {name: one for name, one in values.items() if not isinstance(one, Unwatched)}
 
     def _states(self) -> dict[str, str]:
         return {name: state_of(_shown(one)) for name, one in self._values().items()}
@@ -89,6 +96,9 @@ class BlockWatch:
         changed = [name for name, state in self._states().items() if state != self._before.get(name)]
         used = {name: one for name, one in self._values().items() if name in self._source.used and name not in changed}
         changed += [name for name, one in used.items() if _is_iterator(one) and _shown(one) is one]
+        if self._entered_at is not None:
+            matter = used_since(self._frame, self._entered_at) & {*read_after(self._frame), *self._passed}
+            changed = [name for name in changed if name in matter]
         return [JUMP, *changed] if not failed and has_jumped(self._frame) else changed
 
     @property

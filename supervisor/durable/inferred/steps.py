@@ -13,9 +13,12 @@ from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.host import Host
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.series import WorkerSeries, asking
+from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.watch import MessageTask
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.durable.journal.origin import digest_of
+from supervisor.model.job_options import Seconds, check_seconds
+from supervisor.model.options import MAX_TIMEOUT_S
 
 
 class InferredSteps(WorkerSteps):
@@ -25,6 +28,11 @@ class InferredSteps(WorkerSteps):
         super().__init__(conductor, host)
         self._strangers: dict[object, Branch] = {}
         self._in_background: list[tuple[Call, MessageTask]] = []  # messages for tasks that nothing waited for
+
+    def transaction(self, name: str, timeout: Seconds | None = None) -> TransactionBlock:
+        """A block whose writes commit together with the step."""
+        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
+        return TransactionBlock(self, self.new_call(name, "transaction"), limit_s)
 
     def series(self, *, for_parent: bool) -> WorkerSeries:
         """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""

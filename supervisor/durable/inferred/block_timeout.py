@@ -1,4 +1,4 @@
-"""The `timeout` of a `step_transaction`.
+"""The `timeout` of a `step_transaction` block.
 
     the limit passes --> an async block is cancelled; in a plain one all statements fail, and it sees `job.cancelled`
     the block ends   --> it is rolled back, and the handler gets StepTimeout
@@ -6,7 +6,7 @@
 Always true: a block that ends after its limit is not committed. The limit has ended before a commit or a rollback is
 sent, so it interrupts neither.
 
-Elsewhere: the transaction (transaction.py); a block that does not end (worker/step_limits.py).
+Elsewhere: the transaction (transaction_block.py); a block that does not end (worker/step_limits.py).
 """
 
 from __future__ import annotations
@@ -14,18 +14,17 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.cancelling import cancelled_when
 from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.one_try import QUERY_CANCELED
 from supervisor.durable.calls.step import too_late
 
 if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call
     from supervisor.errors import StepTimeout
-
-_QUERY_CANCELED: Final = "57014"
 
 
 class BlockLimit:
@@ -71,7 +70,7 @@ class BlockLimit:
     def _late(self, error: BaseException | None) -> StepTimeout | None:
         """The error for a block that has ended after its limit. None if it keeps its own."""
         cancelled = isinstance(error, asyncio.CancelledError) and self._run.stop_reason is None
-        if error is not None and not cancelled and sqlstate(error) != _QUERY_CANCELED:
+        if error is not None and not cancelled and sqlstate(error) != QUERY_CANCELED:
             return None
         late = too_late(self._call, self._seconds, error)
         late.__cause__ = error

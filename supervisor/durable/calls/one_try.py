@@ -1,0 +1,121 @@
+"""One try of a step's function, with the end of the transaction that it has begun.
+
+Always true: the transaction ends in the thread or the task of the function, before anything else runs there.
+
+Elsewhere: the transaction (transaction.py); tries, time limits and threads (step.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.adapters.operation import sqlstate
+from supervisor.adapters.psycopg import none_for_cursor
+from supervisor.db.connections.cancelling import cancelled_when
+from supervisor.durable.calls.transaction import Block, Writes
+from supervisor.errors import InvalidStep
+from supervisor.model.return_values import Unstorable
+from supervisor.model.steps import Found
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.steps import StoredStep
+
+QUERY_CANCELED: Final = "57014"
+
+
+class Try(Writes):
+    """Calls a function of the step, and commits its value together with its writes."""
+
+    encode: Callable[[object], tuple[str, Any]]
+    """Returns the text of a value, and what is read back from it. Raises Unstorable."""
+    finds = False
+    """Whether the function is the step's `find`."""
+    value: Any = None
+    """What is committed, as it is read back."""
+
+    def plain(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a function that is not `async def`."""
+        self.place = (threading.get_ident(), False)
+        try:
+            value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
+            if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
+                self._steps.conductor.finish(streams.flush())
+        except BaseException as error:
+            if self.waits:
+                self.roll_back(error)
+            raise
+        if self.waits and self.finds and value is None:
+            self.roll_back(LookupError())
+        elif self.waits:
+            self.commit(partial(self._row_of, value))
+        return value
+
+    async def awaited(self, work: Awaitable[Any]) -> Any:
+        """Await what a function has returned."""
+        self.place = (threading.get_ident(), True)
+        try:
+            value = await work
+            if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
+                await streams.flush()
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            if self.waits:
+                await self.roll_back(error)
+            raise
+        if self.waits and self.finds and value is None:
+            await self.roll_back(LookupError())
+        elif self.waits:
+            await self.commit_async(partial(self._row_of, value))
+        return value
+
+    def of_async(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Return the coroutine that calls an async function."""
+        if (in_thread := self._steps.host.in_its_thread(function, self.plain)) is not None:
+            return in_thread(*args)
+        return self.awaited(function(*args) if self.call.kind == "step" else self._with_async(function, args))
+
+    def _row_of(self, value: object) -> StoredStep:
+        try:
+            if inspect.iscoroutine(value):
+                value.close()
+                raise Unstorable("a plain function has returned a coroutine: give the `async def` function itself")
+            text, self.value = self.encode(value.value if self.finds and isinstance(value, Found) else value)
+        except Unstorable as error:
+            reason = f"its value cannot be stored, so it was rolled back: {error}"
+            raise InvalidStep(self.run.job.kind, self.call.label, reason) from error
+        return self.done(text)
+
+    # ---- the function of a `step_transaction`
+
+    def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+        with Block(self) as conn, self._in_time():
+            left_s = self.call.limit_at - time.monotonic()
+            with cancelled_when(conn, self._is_late, after_s=left_s) if left_s < float("inf") else nullcontext():
+                return none_for_cursor(function(conn, *args))
+
+    async def _with_async(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+        async with Block(self) as conn:
+            with self._in_time():
+                return none_for_cursor(await function(conn, *args))
+
+    def _is_late(self) -> bool:
+        return time.monotonic() >= self.call.limit_at
+
+    @contextmanager
+    def _in_time(self) -> Iterator[None]:
+        """A function that ends after its time limit is not committed."""
+        try:
+            yield
+        except Exception as error:
+            if not self._is_late() or sqlstate(error) != QUERY_CANCELED:
+                raise
+        if self._is_late():
+            raise asyncio.CancelledError

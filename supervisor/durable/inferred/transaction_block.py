@@ -1,0 +1,220 @@
+"""`job.step_transaction` as a block, which later runs have to skip.
+
+    an earlier run has committed it      the block is left at the first use of its connection; `value` is as stored
+    it was rolled back by an error       that error is raised again, before the block
+
+Elsewhere: the transaction (calls/transaction.py); the connection of a block that is left
+(db/connections/committed_step.py); what a run misses by that (skipped_block.py); its timeout (block_timeout.py).
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import time
+from types import FrameType, TracebackType
+from typing import Any, Final
+
+from supervisor import compatibility
+from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
+from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.transaction import KEEP_VALUE, Writes
+from supervisor.durable.inferred.block_timeout import BlockLimit
+from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, Unwatched, digest_of_block
+from supervisor.durable.journal.call import Call, Procedure
+from supervisor.durable.journal.origin import NO_DIGEST
+from supervisor.durable.values import stored_errors
+from supervisor.durable.values.forms import ANYTHING
+from supervisor.errors import InvalidStep
+from supervisor.model.outcome import InDoubt, Outcome, is_failure
+from supervisor.model.return_values import Unstorable
+from supervisor.model.steps import MAX_STEP_BYTES, inside_step
+
+_STOP: Final = "stop"
+
+
+class TransactionBlock(Unwatched):
+    """See `Job.step_transaction`.
+
+    Attributes:
+        value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
+    """
+
+    def __init__(self, steps: Caller, call: Call, timeout_s: float | None) -> None:
+        self._steps = steps
+        self._call = call
+        self._timeout_s = timeout_s
+        self._limit: BlockLimit | None = None
+        self._used = False
+        self._changes: list[str] = []
+        self.value: Any = None
+
+    async def __aenter__(self) -> Any:
+        if not await self._steps.on_loop(self._next(), self._begin(sys._getframe(1))):
+            return AsyncCommittedConnection.make()
+        try:
+            conn = await self._writes.begin_async()
+        except BaseException as error:
+            await self._steps.on_loop(self._call, self._end(error))
+            raise
+        if self._timeout_s is not None:
+            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
+            await self._limit.begin_on_loop()
+        return conn
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        if self._call.delivered:
+            return self._skipped(error)
+        late = None if self._limit is None else await self._limit.end_on_loop(error)
+        if late is not None:
+            error = late
+        self._changes = self._watch.changes(failed=error is not None)
+        try:
+            caught = error is not None and bool(await self._writes.roll_back(error))
+            if error is None:
+                await self._writes.commit_async(self._row)
+        except BaseException as refused:
+            await self._steps.on_loop(self._call, self._end(refused))
+            raise
+        await self._steps.on_loop(self._call, self._end(None if caught else error))
+        if late is not None:
+            raise late
+        return caught
+
+    def __enter__(self) -> Any:
+        if not self._steps.in_thread(self._next(), self._begin(sys._getframe(1))):
+            return CommittedConnection.make()
+        try:
+            conn = self._writes.begin()
+        except BaseException as error:
+            self._steps.in_thread(self._call, self._end(error))
+            raise
+        if self._timeout_s is not None:
+            self._limit = BlockLimit(self._steps, self._call, self._timeout_s)
+            self._limit.begin_in_thread(conn)
+        return conn
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        if self._call.delivered:
+            return self._skipped(error)
+        late = None if self._limit is None else self._limit.end_in_thread(error)
+        if late is not None:
+            error = late
+        self._changes = self._watch.changes(failed=error is not None)
+        try:
+            caught = error is not None and bool(self._writes.roll_back(error))
+            if error is None:
+                self._writes.commit(self._row)
+        except BaseException as refused:
+            self._steps.in_thread(self._call, self._end(refused))
+            raise
+        self._steps.in_thread(self._call, self._end(None if caught else error))
+        if late is not None:
+            raise late
+        return caught
+
+    def _next(self) -> Call:
+        """The call for the block that begins. Each use of this object is a step of its own."""
+        if self._used:
+            self._call = self._steps.new_call(self._call.name, "transaction")
+        self._used = True
+        return self._call
+
+    def _begin(self, caller: FrameType) -> Procedure:
+        """Return whether the block has to run."""
+        call, steps = self._call, self._steps
+        call.digest = f"{NO_DIGEST}.{call.digest.partition('.')[2].rstrip('.')}.{digest_of_block(caller)}"
+        yield from steps.ask(call)
+        if call.delivered and call.stored.state == "failed":
+            for name in stored_errors.changed_before(call.stored.value):
+                self._refuse_change(name)
+            raise steps.error_of(call)
+        handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
+        try:
+            self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
+        except Exception as error:  # in memory, the handler would not get this error
+            yield steps.conductor.stop_at(call, error)
+        if call.delivered:
+            steps.skipped_block = call.label
+            self._read_value()
+            return False
+        call.this_try = self._writes = Writes(steps, call)
+        inside_step.set(call)
+        self._span = self._steps.host.span("transaction", call.name, call.stored.number)
+        self._span.__enter__()
+        return True
+
+    def _skipped(self, error: BaseException | None) -> bool:
+        """The block is left that an earlier run has committed. Return whether to swallow *error*."""
+        self._read_value()
+        mark, *changes = (self._call.stored.again or "-").split()
+        if self._call.stored.origin is None:
+            mark, changes = _STOP, self._watch.likely_changes
+        missed = self._watch.missed(changes) if mark == _STOP else None
+        if missed is not None:
+            self._refuse_change(missed)
+        return isinstance(error, AlreadyCommitted)
+
+    def _refuse_change(self, name: str) -> None:
+        if compatibility.keeps("skipped_block", self._steps.run.job.kind):
+            return
+        if name == JUMP:
+            reason = (
+                "its block was left by return, break or continue, but later runs skip it: move that behind the block"
+            )
+        else:
+            reason = f"its block has changed {name!r}, which is used after it, but later runs skip the block"
+        self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
+
+    def _read_value(self) -> None:
+        self.value = ANYTHING.decode(self._call.stored.value or "null")
+
+    def _end(self, error: BaseException | None) -> Procedure:
+        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn."""
+        call, conductor = self._call, self._steps.conductor
+        self._span.__exit__(None, error, None)
+        inside_step.set(None)
+        ran_s = time.monotonic() - self._writes.began
+        self._steps.calls.ended(call.name, None, self._writes.began, error)
+        call.this_try = None
+        if error is not None:
+            yield from self._writes.stop_if_unsure(error)
+        if isinstance(error, InvalidStep | InDoubt):
+            yield conductor.stop_at(call, error)
+        elif isinstance(error, Exception | SystemExit):
+            call.step = call.stored._replace(failures=call.stored.failures + is_failure(error))
+            changed = [name for name in self._changes if name != JUMP]
+            call.ends(
+                "failed",
+                stored_errors.with_changes(stored_errors.encode(error), changed),
+                ran_s,
+                Outcome.failed(error).error,
+            )
+            call.error = error
+        elif error is not None:
+            if not isinstance(error, GeneratorExit):
+                yield conductor.give_up(call)
+            return
+        elif self._writes.row is None:  # the handler has rolled it back on purpose, by psycopg.Rollback
+            call.ends("done", self._text(), ran_s)
+            call.step = call.stored._replace(again=self._mark())
+        yield conductor.end(call)
+        if error is None:
+            self._read_value()
+
+    def _text(self) -> str:
+        try:
+            return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
+        except Unstorable as error:
+            self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
+
+    def _mark(self) -> str | None:
+        return " ".join([_STOP, *self._changes]) if self._changes else None
+
+    def _row(self) -> StoredStep:
+        return self._writes.done(self._text(), self._mark())

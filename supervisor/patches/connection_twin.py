@@ -1,0 +1,54 @@
+"""Gives each handler an object of its own for the connection that it borrows.
+
+Changes: Makes a second object that shares the attributes of a psycopg connection. Sets its private adapters and lists
+of handlers back, and reads its count of open savepoints.
+
+For: `job.transaction()`, `job.step_transaction` and `job_session`.
+
+Why: psycopg can neither unregister an adapter, nor make a second object for a session with its prepared statements.
+
+Without it: A connection that is used after its block can write into the transaction of another job. Adapters and
+handlers of notices reach later jobs.
+"""
+
+from typing import Any
+
+from psycopg import adapters
+from psycopg.adapt import AdaptersMap
+
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
+
+
+class Twins:
+    """Makes objects for *conn* that have the adapters and the handlers which it has now."""
+
+    def __init__(self, conn: Any) -> None:
+        own = conn.adapters
+        is_global = (own._dumpers, own._loaders) == (adapters._dumpers, adapters._loaders)
+        self._adapters = adapters if is_global else own  # what is registered globally later counts too
+        self._notice, self._notify = [*conn._notice_handlers], [*conn._notify_handlers]
+
+    def of(self, conn: Any) -> Any:
+        """A new object for *conn*."""
+        conn._adapters = AdaptersMap(self._adapters)
+        conn._notice_handlers, conn._notify_handlers = [*self._notice], [*self._notify]
+        twin = object.__new__(type(conn))
+        twin.__dict__ = conn.__dict__
+        return twin
+
+
+def open_blocks(conn: Any) -> int:
+    """How many blocks of `conn.transaction()` are open."""
+    return getattr(conn, "_num_transactions", 0)
+
+
+@patch.probe
+def _knows_the_attributes() -> bool:
+    from psycopg import Connection, pq
+
+    conn = Connection(pq.PGconn.connect_start(b"no address"))
+    twins = Twins(conn)
+    conn.add_notice_handler(print)
+    return conn.adapters is not twins.of(conn).adapters and not conn._notice_handlers and conn._num_transactions == 0

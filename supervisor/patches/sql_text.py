@@ -1,0 +1,97 @@
+"""Reads three things from the text of SQL that PostgreSQL cannot be asked in time.
+
+Changes: Nothing. It looks whether a statement would end the transaction, whether it would write to another database
+than the job's, and which custom settings, such as `app.tenant`, it names.
+
+For: `job.transaction()`, `job_session` and `job_atomic`.
+
+Why: A COMMIT cannot be taken back, the other database may be of any make, and PostgreSQL lists no custom settings.
+
+Without it: Such statements are sent. Behind a pooler and in tests, a custom setting outlasts its block, and one that a
+login trigger has made is lost.
+"""
+
+import re
+from typing import Any, Final
+
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
+
+_QUOTED: Final = re.compile(
+    r"""--[^\n]*|/\*|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|`[^`]*`|(?<![\w$])(\$\w*\$).*?\1""", re.DOTALL
+)
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_BODY: Final = re.compile(r"\bbegin\s+atomic\b(.*?;)??\s*end\b", re.DOTALL)
+_MAY_END: Final = re.compile(r"commit|end|abort|rollback|prepare", re.IGNORECASE)
+_WORD: Final = re.compile(r"\w+")
+_LOCKS: Final = re.compile(r"\bfor\s+(no\s+key\s+)?update\b")
+_CHANGES: Final = frozenset({"into", "update", "delete"})
+_QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "declare"})
+_HARMLESS: Final = frozenset(
+    {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
+)
+_SETS: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
+_CUSTOM_SETTING: Final = re.compile(
+    r"""(?:\bset\s+(?:local\s+|session\s+)?"?|')([a-z_]\w*(?:\.[a-z_]\w*)+)["'\s=]""", re.IGNORECASE
+)
+
+
+def text_of(statement: Any, conn: Any) -> str:
+    """The text of *statement*, which may be bytes, a template string, or composed by psycopg for *conn*."""
+    if isinstance(statement, str):
+        return statement
+    if hasattr(statement, "interpolations"):  # only the format `q` makes SQL of a value
+        return "".join(
+            part if isinstance(part, str) else text_of(part.value, conn) if part.format_spec == "q" else " null "
+            for part in statement
+        )
+    if hasattr(statement, "as_string"):
+        return str(statement.as_string(conn))
+    return statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
+
+
+def writes(text: str) -> bool:
+    """Whether one of the statements in *text* is not known to only read. What a function does cannot be seen."""
+    for first, *others in _statements(text):
+        is_query = first in _QUERIES or (first == "copy" and "stdout" in others)
+        if first not in _HARMLESS and not (is_query and _CHANGES.isdisjoint(others)):
+            return patch.on
+    return False
+
+
+def ends_transaction(text: str) -> bool:
+    """Whether one of the statements in *text* commits the transaction of PostgreSQL, or rolls all of it back."""
+    for words in _statements(text) if _MAY_END.search(text) else ():
+        rolls_back = words[0] == "rollback" and "to" not in words
+        if rolls_back or words[0] in ("commit", "end", "abort") or words[:2] == ["prepare", "transaction"]:
+            return patch.on
+    return False
+
+
+def custom_settings(text: str, parameters: object = None) -> set[str]:
+    """The words in *text* and its *parameters* that may be custom settings which it changes."""
+    if _SETS.search(text) is None or not patch.on:
+        return set()
+    return {name.lower() for name in _CUSTOM_SETTING.findall(f"{text} {parameters!r}")}
+
+
+def _statements(text: str) -> list[list[str]]:
+    """The words of each statement, without comments, quoted texts, bodies of functions and row locks."""
+    kept, at, text = [], 0, text.lower()
+    while quoted := _QUOTED.search(text, at):
+        kept.append(text[at : quoted.start()])
+        at = quoted.end()
+        depth = int(quoted[0] == "/*")
+        while depth and (mark := _COMMENT_MARK.search(text, at)):  # comments nest
+            depth += 1 if mark[0] == "/*" else -1
+            at = mark.end()
+    bare = _LOCKS.sub(" ", _BODY.sub(" ", " ".join([*kept, text[at:]])))
+    return [words for statement in bare.split(";") if (words := _WORD.findall(statement))]
+
+
+@patch.probe
+def _reads_what_psycopg_composes() -> bool:
+    from psycopg.sql import SQL
+
+    return ends_transaction(text_of(SQL("commit"), None))

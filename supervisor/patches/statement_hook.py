@@ -1,0 +1,88 @@
+"""Shows what a psycopg connection is about to send.
+
+Changes: Reads the statement from the generator that a cursor hands to `wait` of its connection. On a connection that is
+not the worker's own, it also wraps `wait` of that one object until the block ends.
+
+For: The transaction of a job, a step inside a transaction, and handlers in `drain`, `try` and rehearsals.
+
+Why: psycopg has no hook for all classes of cursors, and PostgreSQL cannot take back a COMMIT.
+
+Without it: A COMMIT in a job's transaction is sent, and fails the attempt only afterwards. On a connection of Django or
+of a test, nothing notices a step that writes in the transaction around it.
+"""
+
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeAlias
+
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
+
+Sending: TypeAlias = Generator[Any, Any, Any]
+Watcher: TypeAlias = Callable[[Any, Any], Sending | None]
+"""Gets a statement and its parameters, or None twice for the driver's own commands, such as those of savepoints.
+
+If it raises, nothing is sent. It may return what has to be sent first.
+"""
+
+
+def show(watchers: list[Watcher], sending: Sending, *, reads: bool = True) -> Sending:
+    """Call *watchers* for the generator *sending*, which a connection is about to run. Return what it must run."""
+    frame = getattr(sending, "gi_frame", None) if reads else None
+    arguments = {} if frame is None else frame.f_locals
+    statement, parameters = arguments.get("query", arguments.get("statement")), arguments.get("params")
+    for watcher in tuple(watchers):
+        if (first := watcher(statement, parameters)) is not None:
+            sending = _after(first, sending)
+    return sending
+
+
+def _after(first: Sending, then: Sending) -> Sending:
+    yield from first
+    return (yield from then)
+
+
+@contextmanager
+def watched(conn: Any, watcher: Watcher) -> Iterator[None]:
+    """Let *watcher* see all that *conn* sends in the block. Blocks may overlap.
+
+    A connection that has the attribute `watchers` calls `show` by itself.
+    """
+    if not hasattr(conn, "watchers") and patch.on:
+        conn.wait = _ShowingWait(conn)
+    watchers = getattr(conn, "watchers", [])
+    watchers.append(watcher)
+    try:
+        yield
+    finally:
+        watchers.remove(watcher)
+        if not watchers and isinstance(wait := vars(conn).get("wait"), _ShowingWait):
+            wait.remove()
+
+
+class _ShowingWait:
+    """Stands in for `wait` of one connection, which may be another stand-in."""
+
+    def __init__(self, conn: Any) -> None:
+        self._conn, self._wait, self._before = conn, conn.wait, vars(conn).get("wait")
+        self._watchers: list[Watcher] = []
+        conn.watchers = self._watchers
+
+    def __call__(self, sending: Sending, *args: Any, **kwargs: Any) -> Any:
+        return self._wait(show(self._watchers, sending), *args, **kwargs)
+
+    def remove(self) -> None:
+        del self._conn.wait, self._conn.watchers
+        if self._before is not None:
+            self._conn.wait = self._before
+
+
+@patch.probe
+def _shows_a_statement() -> bool:
+    from psycopg import Cursor
+
+    seen: list[object] = []
+    cursor: Any = None
+    show([lambda statement, _: seen.append(statement)], Cursor._execute_gen(cursor, "commit"))
+    return seen == ["commit"]
