@@ -72,9 +72,8 @@ class AsyncpgAdapter(AsyncAdapter):
     async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         match instruction:
             case Listen(channel):
-                address = getattr(self._conn, "_addr", "")  # a path, or a host and a port
-                host, port = address if isinstance(address, tuple) else (address, 0)
-                [(self._listens,)] = await self.fetch(keeps_session(self._conn.get_server_pid(), host, port))
+                # asyncpg does not tell its host, so SUPERVISOR_DIRECT_HOSTS cannot apply.
+                [(self._listens,)] = await self.fetch(keeps_session(self._conn.get_server_pid(), "", 0))
                 if self._listens:
                     await self._conn.add_listener(channel, self._heard)
                 self._added = self._listens

@@ -14,10 +14,8 @@ from supervisor.settings import Settings
 PACKAGE = Path(patches.__file__).parents[1]
 DECLARED = (PACKAGE / "patches", PACKAGE / "durable" / "inferred")
 PENDING = (
-    "adapters/watching.py",
     "django/nesting.py",
     "durable/branches/ending.py",
-    "durable/calls/transaction.py",
     "durable/values/stored_classes.py",
 )
 LOOKS = {
