@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
+.PHONY: help demo run test test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -14,7 +14,8 @@ JOBS ?= 6
 help: ## Show this list
 	@echo "make demo    run the whole life of 500 jobs on an embedded PostgreSQL (about a minute)"
 	@echo "make run     start the service; SUPERVISOR_DATABASE_URL names the database, else the embedded one"
-	@echo "make test    run the tests on real PostgreSQL servers (16 and 18 are brought along); skip those that lack a program"
+	@echo "make test    the tests to run before a commit, on a PostgreSQL that is brought along (about 5 minutes)"
+	@echo "make test-all   all tests; skip those that lack a program"
 	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
@@ -45,6 +46,10 @@ run:
 	@exec .venv/bin/supervisor run $(ARGS)
 
 test:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder --one-version $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
+
+test-all:
 	@sh scripts/venv.sh dev
 	@# In a new clone, compile the tests once, and not in each process. The run below reports any error.
 	@[ -d tests/unit/__pycache__ ] || .venv/bin/python -m pytest --collect-only > /dev/null || true

@@ -34,7 +34,12 @@ from tests.support.sizes import FULL
 
 pytest_plugins = ["tests.support.skips"]
 
+VERSION = os.environ.get("TEST_PG", "18")
 SERVICES = pytest.StashKey[list[Service]]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--one-version", action="store_true", help="leave out the runs on other versions of PostgreSQL")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -51,7 +56,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     elif "each_server" in metafunc.fixturenames:
         versions = VERSIONS if FULL else _ends(VERSIONS)
     else:
-        versions = (os.environ.get("TEST_PG", "18"),)
+        versions = (VERSION,)
     metafunc.parametrize("pg_version", versions, ids=[f"pg{version}" for version in versions])
 
 
@@ -60,7 +65,10 @@ def _ends(versions: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys((versions[0], versions[-1])))
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.getoption("one_version"):
+        given = {item: item.callspec.params for item in items if hasattr(item, "callspec")}
+        items[:] = [item for item in items if given.get(item, {}).get("pg_version", VERSION) == VERSION]
     order.mix(items)
 
 
