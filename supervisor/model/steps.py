@@ -43,6 +43,8 @@ UNDONE_HEADER: Final = "supervisor-undone"
 """Another one of that job: the names of its steps that were undone. Each has the follow-up that last did so: for all
 uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others. Under "items" that
 object has the uses that were forgotten with them, by the digests of their arguments."""
+BEGUN_BY_HEADER: Final = "supervisor-begun-by"
+"""The header of a job whose steps release 0.2.0 has begun. It keeps the keys and the behaviour of that release."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000

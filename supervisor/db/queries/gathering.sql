@@ -25,7 +25,11 @@ select id, kind, status, value, reason, last_error, owed from {schema}.gathered_
 
 
 -- gathered_kinds: the kinds of jobs in any state. A job whose record is gone has no row.
-select j.id, j.kind from {schema}.jobs j where j.id = any (%(ids)s::bigint[])
+select k.id, k.kind
+  from (select i.id, coalesce((select j.kind from {schema}.job j where j.id = i.id),
+                              (select d.kind from {schema}.dead_letter d where d.id = i.id), {schema}.done_kind(i.id)) as kind
+          from unnest(%(ids)s::bigint[]) as i (id) offset 0) k
+ where k.kind is not null
 
 
 -- limit_lock_wait: let the rest of the transaction wait for a lock for at most ms milliseconds (55P03).

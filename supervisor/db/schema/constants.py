@@ -9,6 +9,7 @@ from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.steps import (
+    BEGUN_BY_HEADER,
     FOLLOW_UP_HEADER,
     FOLLOWS_HEADER,
     INHERITED_HEADER,
@@ -45,6 +46,9 @@ WANTED_HEADER: Final = "supervisor-result-wanted"
 TIMER_STEP: Final = "asyncio.timeout"
 """The name of the steps of kind sleep that are time limits of asyncio, and no sleeps of the handler."""
 
+BRANCH_END_STEP: Final = "end of a branch"
+"""The name of the steps that say when a task or a thread of the handler has ended."""
+
 
 class EncryptedColumn(NamedTuple):
     """A column whose values may be encrypted."""
@@ -59,10 +63,14 @@ ENCRYPTED: Final = {
     "dead jobs": EncryptedColumn("dead_letter", "payload", "jsonb"),
     "finished jobs": EncryptedColumn("history", "payload", "jsonb"),
     "steps": EncryptedColumn("step", "value", "json"),
+    "keys of steps": EncryptedColumn("step", "identity", "json"),
+    "past steps": EncryptedColumn("past_step", "value", "json"),
+    "keys of past steps": EncryptedColumn("past_step", "identity", "json"),
     "steps of finished jobs": EncryptedColumn("history", "steps", "json"),
     "results": EncryptedColumn("result", "value", "jsonb"),
     "signals": EncryptedColumn("signal", "value", "json"),
     "messages": EncryptedColumn("message", "value", "json"),
+    "jobs of messages": EncryptedColumn("message", "starts", "jsonb"),
     "streams": EncryptedColumn("stream_event", "value", "json"),
     "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
     "logs": EncryptedColumn("run_log", "lines", "text"),
@@ -115,7 +123,11 @@ PLACEHOLDERS: Final = {
     "follows_header": f"'{FOLLOWS_HEADER}'",
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
     "undone_header": f"'{UNDONE_HEADER}'",
+    "begun_by_header": f"'{BEGUN_BY_HEADER}'",
+    "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
+    "origin, seen, identity, item",
     "max_ended_bytes": str(MAX_ENDED_BYTES),
     "wanted_header": f"'{WANTED_HEADER}'",
+    "branch_end_step": f"'{BRANCH_END_STEP}'",
     "timer_step": f"'{TIMER_STEP}'",
 }

@@ -108,7 +108,7 @@ def careless(address: str) -> None:
 
 _OF_JOBS: Final = (
     "failed_job", "gated", "job_after", "step", "signal", "message", "stream_part", "stream_event", "result",
-    "run_log", "stack", "unique_hold",
+    "run_log", "stack", "unique_hold", "past_step", "key_hold",
 )  # fmt: skip
 _OF_APPLICATIONS: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",

@@ -97,6 +97,9 @@ begin
                     if p_gated then
                         perform {schema}.add_gated(v_id, p_gate, p.after, p.after_failed);
                     end if;
+                    if exists (select from {schema}.key_hold h where h.key = p.unique_key and not h.ordering) then
+                        perform {schema}.await_key(v_id, p.unique_key);
+                    end if;
                     id := v_id;
                     created := true;
                     return next;
@@ -159,7 +162,7 @@ begin
                 perform {schema}.cancel_gathered(v_other);
                 perform {schema}.forget_received(v_other);
                 perform {schema}.take_back_all(v_other);
-                delete from {schema}.step s where s.job_id = v_other;
+                perform {schema}.delete_steps(array[v_other]);
                 perform {schema}.ungate(v_other);
             end if;
             delete from {schema}.need_job w where w.job_id = v_other;
@@ -180,6 +183,9 @@ begin
             end if;
             if p_gated then
                 perform {schema}.add_gated(v_other, p_gate, p.after, p.after_failed);
+            end if;
+            if v_ungate then
+                perform {schema}.await_key(v_other, p.unique_key);
             end if;
             id := v_other;
             replaced := true;

@@ -130,6 +130,13 @@ begin
                   into queues, priorities, ats, v_before
                   from lanes l;
             end if;
+            if exists (select from {schema}.key_hold h order by h.key) then
+                perform from {schema}.new_jobs(p_jobs, p_each, p_now) n
+                 where exists (select from {schema}.key_hold h where h.key = n.unique_key and not h.ordering offset 0) limit 1;
+                if found then
+                    raise exception 'a job has to wait for the last one of its key' using errcode = 'QS003';
+                end if;
+            end if;
             ids := p_ids;
             if v_before is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
                 select array_agg(k.id order by k.ord),

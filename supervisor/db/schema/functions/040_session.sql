@@ -12,6 +12,21 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
+-- note_release: remember until when supervisors of release 0.2.0 may run, because their rows go with them. Internal.
+--
+-- Rights   those of its owner.
+create or replace function {schema}.note_release() returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where p.version like '0.2.%');
+begin
+    if v_until is not null then
+        update {schema}.past_release r set until = v_until
+         where r.release = (select x.release from {schema}.past_release x where x.release = '0.2' and x.until < v_until for update skip locked);
+    end if;
+end
+$fn$;
+
 -- look: note that a supervisor checks the leases now, and renew leases that passed while no supervisor checked.
 --
 -- A supervisor renews three times per lease. So while any supervisor works, two checks are never half a lease apart. If
@@ -48,6 +63,7 @@ begin
              order by x.id for no key update skip locked) given
      where s.id = given.id;
     update {schema}.look set looked_at = v_now;
+    perform {schema}.note_release();
     return v_now;
 end
 $fn$;
@@ -75,6 +91,7 @@ $fn$;
 -- answer was lost, the next sweep releases them without a charge.
 create or replace function {schema}.close_session(p_id bigint) returns void
 language sql as $fn$
+    select {schema}.note_release();
     update {schema}.session
        set closed_at = clock_timestamp(), closed_as = 'ended'
      where id = p_id and closed_at is null

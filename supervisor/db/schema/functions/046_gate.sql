@@ -389,7 +389,9 @@ begin
     if v_rated is not null then
         perform {schema}.keep_starts(v_rated, p_ids, p_started);
     end if;
-    if exists (select from {schema}.step s where s.job_id = any (p_ids)) then
+    if exists (select from {schema}.step s where s.job_id = any (p_ids)
+                union all select from {schema}.past_step s where s.job_id = any (p_ids)
+                union all select from {schema}.message m where m.job_id = any (p_ids)) then
         perform {schema}.steps_ended(p_ids);
     end if;
     if p_hand_on and v_orders is not null and v_held then
@@ -497,7 +499,10 @@ declare
     v_count bigint;
 begin
     delete from {schema}.job_after l where l.child = any (p_ids);
-    delete from {schema}.step s where s.job_id = any (p_ids);
+    perform {schema}.delete_steps(p_ids);
+    perform {schema}.release_keys(array(
+        select h.job_id from {schema}.key_hold h
+         where h.ended = any (p_ids) or not exists (select from {schema}.job j where j.id = h.job_id offset 0)), null);
     with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.ordering_key, g.gate, g.ordering_hold)
     select array_agg(gone.ordering_key) filter (where gone.gate = {dead_gate} and gone.ordering_hold) into v_keys from gone;
     perform {schema}.freed(v_keys, null);

@@ -5,7 +5,7 @@
 -- Params   p_locked: those of p_keys that the caller has locked. It has ended the jobs that held the others. If no job
 --          waits for such a key, one may be on its way, so a note causes another check.
 -- Order    by id, among the committed jobs. A job holds the key if it is admitted, if it is at a later gate, or if it
---          is dead and keeps the key.
+--          is dead and keeps the key. What an ended job has left to do holds it too (063_endings.sql).
 -- Returns  the ids that were admitted, as advance does, here and in the next functions. If the next job's row is locked,
 --          no other job may go before it; a note causes another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
@@ -18,6 +18,9 @@ declare
     v_unsure text[];
     v_passed record;
 begin
+    if exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering) then
+        p_keys := {schema}.unheld_orders(p_keys);
+    end if;
     select array_agg(k.key) filter (where w.job_id is not null), array_agg(w.job_id) filter (where w.job_id is not null),
            array_agg((select w.ctid from {schema}.job j where j.id = w.job_id for no key update skip locked))
                filter (where w.job_id is not null),

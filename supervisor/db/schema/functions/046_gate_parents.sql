@@ -62,7 +62,7 @@ begin
     if v_again then
         insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '100 ms', {parents_gate}, p_child::text);
     end if;
-    if v_again or v_left then
+    if v_again or v_left or not {schema}.ready_follow_up(p_child) then
         return '{}';
     end if;
     return ({schema}.advance({parents_gate}, array[p_child], array(select g.ctid from {schema}.gated g where g.job_id = p_child), null)).let_in;
@@ -83,6 +83,9 @@ begin
       from {schema}.job_after l where l.parent = any (p_ids);
     if found then
         perform {schema}.tell_gates(clock_timestamp());
+    end if;
+    if exists (select from {schema}.key_hold h where h.job_id = any (p_ids)) then
+        perform {schema}.release_keys(p_ids, null);
     end if;
 end
 $fn$;

@@ -40,6 +40,8 @@ $fn$;
 --          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
 --          cancelled because it had not started in time (048_start_by.sql); null: there is none. overdue: the same for
 --          jobs that are dead because of their deadline (048_finish_by.sql).
+--          The setting pg_supervisor.unreceived has the answer of pass_unreceived until the transaction ends. So the
+--          result keeps the form that running supervisors of earlier releases have prepared.
 -- Locks    keys are only tried, and locked rows are skipped.
 create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, overdue jsonb)
@@ -104,6 +106,9 @@ begin
              where n.gate = {step_gate} and n.key like 'c:%'));
         v_in := v_in || {schema}.pass_steps(array(
             select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'));
+        perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
+            select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+             where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
     end if;
     if {need_gate} = any (v_gates) then
         v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});

@@ -1,6 +1,6 @@
 -- The journal of a durable job: what it has begun, what came of it, and in which order its handler has seen that.
 --
---   a run begins or ends a step --store_steps--> a later run reads it (journal_of)
+--   a run begins or ends a step --store_steps--> a later run reads it (read_journal)
 --   a run waits                 --await_steps--> waiting --settle, event 'waiting'--> queued (057_steps_waking.sql)
 --
 -- What must hold   Every write of a run checks the session and the token, as an acknowledgement does.
@@ -49,7 +49,7 @@ $fn$;
 -- Params   p_session. Arrays of one length: ids, claims (the runs), names, numbers, places, kinds, states (begun, done,
 --          failed; woken: a wait that the handler has given up), vals (JSON texts), failures, errors, origins, seens,
 --          agains (migration 0030 describes these three). ran_s: how long the step ran; null: it has ended before, and only its marks
---          change. pauses_s: a step that has begun is not tried again for so long.
+--          change. pauses_s: a step that has begun is not tried again for so long. identities, items: migration 0044.
 -- Returns  the positions in the arrays that were stored. If one is missing, the run has lost its job, and must stop.
 --          Storing a step again changes nothing, so a caller that lost the answer may repeat the call.
 -- Locks    the rows of the jobs, in the order of ids.
@@ -57,7 +57,7 @@ $fn$;
 create or replace function {schema}.store_steps(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
     p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
-    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[]
+    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[], p_identities text[], p_items integer[]
 ) returns setof integer
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -73,15 +73,16 @@ begin
     end if;
     insert into {schema}.step as s (
         job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, until, origin, seen, again,
-        took_s)
+        took_s, identity, item)
     select p_ids[i], p_names[i], p_numbers[i], p_places[i], p_kinds[i], p_states[i], p_vals[i]::json, p_failures[i], p_errors[i],
            v_now - make_interval(secs => coalesce(p_ran_s[i], 0)),
            case when p_states[i] in ('done', 'failed') and p_ran_s[i] is not null then v_now end,
-           v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i]
+           v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i],
+           p_identities[i]::json, p_items[i]
       from unnest(v_kept) as i
         on conflict (job_id, name, number) do update
        set place = excluded.place, kind = excluded.kind, state = excluded.state, failures = excluded.failures,
-           last_error = coalesce(excluded.last_error, s.last_error),
+           last_error = coalesce(excluded.last_error, s.last_error), identity = coalesce(excluded.identity, s.identity),
            origin = excluded.origin, seen = excluded.seen, again = excluded.again, took_s = coalesce(excluded.took_s, s.took_s),
            -- A wait that was given up goes on as it was if the attempt fails, so it keeps what it has.
            value = case when excluded.state = 'woken' then s.value else excluded.value end,
@@ -137,36 +138,60 @@ begin
 end
 $fn$;
 
--- journal_of: the steps that a job has begun, in their order. A run reads them before its first one.
+-- read_journal: the steps that a job has begun, in their order. A run reads them before its first one.
 --
 -- Returns  the columns of step, and for a step that has not ended: left_s, the seconds until its time is over, and how
 --          its wait has ended (ends, value) how many seconds ago (ago_s).
-create or replace function {schema}.journal_of(p_id bigint)
+--          Then rows of the kind past: the past steps that had keys, the oldest first. Their state is undone, superseded
+--          (by an undo), or repeated or renewed (by an operator).
+--          A last one with the state 0.2 says that this release began the job.
+create or replace function {schema}.read_journal(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer,
-               origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text)
-language sql as $fn$
-    select s.name, s.number, s.place, s.kind, s.state,
+               origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text,
+               identity text)
+language plpgsql {pinned_joins} as $fn$
+#variable_conflict use_column
+declare
+    v_now constant timestamptz := clock_timestamp();
+begin
+    return query
+    select s.name::text, s.number, s.place, s.kind, s.state,
            (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
-           extract(epoch from s.until - t.now)::float8, e.state,
-           extract(epoch from t.now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
-           case when s.origin is null and s.state = 'begun' then s.last_error end
-      from (select clock_timestamp() as now offset 0) t
-      join {schema}.step s on s.job_id = p_id
-      left join lateral (select * from {schema}.wait_end(s, t.now) where s.state in ('waiting', 'woken') offset 0) e on true
-     order by s.place, s.name, s.number
+           extract(epoch from s.until - v_now)::float8, e.state,
+           extract(epoch from v_now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
+           case when s.origin is null and s.state = 'begun' then s.last_error end, s.identity::text
+      from {schema}.step s
+      left join lateral (select * from {schema}.wait_end(s, v_now) where s.state in ('waiting', 'woken') offset 0) e on true
+     where s.job_id = p_id
+     order by s.place, s.name, s.number;
+    kind := 'past';
+    failures := 0;
+    for name, number, place, state, origin, identity in
+        select s.name, s.number, s.place,
+               case when s.undone_at is not null then 'undone' when s.renewed then 'renewed'
+                    when s.follow_up is null then 'repeated' else 'superseded' end, s.origin, s.identity
+          from {schema}.past_step s where s.job_id = p_id and s.kind in ('step', 'transaction') order by s.left_at, s.place
+    loop
+        return next;
+    end loop;
+    if {schema}.begun_by_0_2(p_id) then
+        select '', 0, 0, '0.2', null, null into name, number, place, state, origin, identity;
+        return next;
+    end if;
+end
 $fn$;
 
 -- await_steps: say in which steps a running job waits now, and learn which of these waits are over.
 --
 -- Params   p_session, p_id, p_claims: the run. Arrays of one length: names, numbers, places, kinds (sleep, signal, jobs,
---          message), origins, signals. untils or fors_s: when the wait ends at the latest; both null: never. These two count
---          only when a wait begins, or begins anew after it has failed.
+--          message), origins, signals, identities, items. untils or fors_s: when the wait ends at the latest; both null:
+--          never. These two count only when a wait begins, or begins anew after it has failed.
 -- Others   Steps that are not named no longer wake the job.
--- Returns  for each wait its position in the arrays, and ends, value, ago_s and left_s as in journal_of. One row with the
+-- Returns  for each wait its position in the arrays, and ends, value, ago_s and left_s as in read_journal. One row with the
 --          position 0 says that the run holds its job. The call may be repeated.
 create or replace function {schema}.await_steps(
     p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
-    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
+    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[], p_identities text[], p_items integer[]
 ) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
@@ -180,15 +205,15 @@ begin
     update {schema}.step s set state = 'woken'
      where s.job_id = p_id and s.state || '' = 'waiting'
        and (s.name, s.number) not in (select w.name collate "C", w.number from unnest(p_names, p_numbers) as w (name, number));
-    insert into {schema}.step as s (job_id, name, number, place, kind, state, began_at, until, signal, origin)
+    insert into {schema}.step as s (job_id, name, number, place, kind, state, began_at, until, signal, origin, identity, item)
     select p_id, w.name, w.number, w.place, w.kind, 'waiting', v_now,
            case when w.until is not null or w.for_s is not null
                 then least(coalesce(w.until, v_now + make_interval(secs => w.for_s)), {schema}.parked_at()) end,
-           w.signal, w.origin
-      from unnest(p_names, p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s)
-           as w (name, number, place, kind, origin, signal, until, for_s)
+           w.signal, w.origin, w.identity::json, w.item
+      from unnest(p_names, p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, p_identities, p_items)
+           as w (name, number, place, kind, origin, signal, until, for_s, identity, item)
         on conflict (job_id, name, number) do update
-       set state = 'waiting', seen = null, again = null, signal = excluded.signal,
+       set state = 'waiting', seen = null, again = null, signal = excluded.signal, identity = coalesce(excluded.identity, s.identity),
            began_at = case when s.state = 'woken' then s.began_at else excluded.began_at end,
            ended_at = case when s.state = 'woken' and s.value is not null then s.ended_at end,
            until = case when s.state = 'woken' then coalesce(s.until, excluded.until) else excluded.until end,
@@ -202,6 +227,15 @@ begin
       from unnest(p_names, p_numbers) with ordinality as w (name, number, nth)
       join {schema}.step s on s.job_id = p_id and s.name = w.name collate "C" and s.number = w.number
      cross join lateral {schema}.wait_end(s, v_now) e;
+end
+$fn$;
+
+-- delete_steps: remove all steps of these jobs, the past ones too. Internal.
+create or replace function {schema}.delete_steps(p_ids bigint[]) returns void
+language plpgsql {pinned_scans} as $fn$
+begin
+    delete from {schema}.step s where s.job_id = any (p_ids);
+    delete from {schema}.past_step s where s.job_id = any (p_ids);
 end
 $fn$;
 
@@ -219,8 +253,8 @@ begin
     perform {schema}.cancel_gathered(p_id);
     perform {schema}.forget_received(p_id);
     perform {schema}.detach_streams(p_id, false);
-    delete from {schema}.step s where s.job_id = p_id;
-    update {schema}.job j set payload = p_payload::jsonb, headers = j.headers || p_headers::jsonb where j.id = p_id;
+    perform {schema}.delete_steps(array[p_id]);
+    update {schema}.job j set payload = p_payload::jsonb, headers = j.headers - {begun_by_header} || p_headers::jsonb where j.id = p_id;
     return true;
 end
 $fn$;
@@ -239,6 +273,9 @@ declare
 begin
     perform {schema}.drop_given_up(p_ids);
     perform {schema}.forget_received(x.job_id) from (select distinct m.job_id from {schema}.message m where m.job_id = any (p_ids)) x;
+    if found then
+        perform {schema}.note_unreceived(p_ids);
+    end if;
     perform {schema}.detach_streams(x.job_id, true)
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
@@ -250,13 +287,17 @@ begin
                                              else regexp_replace(g.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end,
                                'failures', g.failures,
                                'last_error', g.last_error, 'began_at', g.began_at, 'ended_at', g.ended_at, 'jobs', g.jobs,
-                               'seen', g.seen)
+                               'seen', g.seen, 'follow_up', g.follow_up, 'undone_at', g.undone_at,
+                               'item', case when g.item is not null and h.payload is not null then g.identity -> 'item' end)
                                order by g.place, g.name, g.number)
                       from (select s.*, sum(case when h.payload is not null then octet_length(s.value::text) end)
                                             over (order by s.place, s.name, s.number) as upto
-                              from {schema}.step s where s.job_id = h.id and s.kind <> 'branch') g)
+                              from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
+                                     union all
+                                    select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
+                             where s.job_id = h.id and s.kind <> 'branch') g)
      -- The time finds the partition. The clock may have been set back since the transaction began.
      where h.id = any (p_ids) and h.finished_at >= least(now(), v_now - interval '1 minute');
-    delete from {schema}.step s where s.job_id = any (p_ids);
+    perform {schema}.delete_steps(p_ids);
 end
 $fn$;

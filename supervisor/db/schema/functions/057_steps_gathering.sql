@@ -8,6 +8,7 @@
 -- Own members      have the id of the gathering job in a header. Any other member held a unique key first, or was replaced
 --                  by a producer. Only own members are ever cancelled (057_steps_gathering_cancel.sql).
 -- What must hold   A dead letter is pruned only after its links. So a linked job that is nowhere to be found is done.
+-- Index            A link is looked up by its parent. `child + 0` keeps the planner from reading all links of the child.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last usually end last.
@@ -44,7 +45,7 @@ begin
     select array_agg(m.id) filter (where l.there is null), array_agg(m.id) filter (where l.withdrawn) into v_new, v_withdrawn
       from (select distinct unnest(p_members) as id) m
       left join lateral (select true as there, x.withdrawn from {schema}.job_after x
-                          where x.parent = m.id and x.child = p_id offset 0) l on true;
+                          where x.parent = m.id and x.child + 0 = p_id offset 0) l on true;
     if v_new is null and v_withdrawn is null then
         return;
     end if;
@@ -62,7 +63,7 @@ begin
         or exists (select from {schema}.result r where r.job_id = m.id offset 0);
     update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
      where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
-    update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child = p_id;
+    update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child + 0 = p_id;
     v_withdrawn := array(select d.id from {schema}.dead_letter d
                           where d.id = any (v_withdrawn) and d.status = 'cancelled' and d.reason in ('operator', 'parent')
                             and d.headers ->> {parent_header} = p_id::text order by d.id);
@@ -159,7 +160,7 @@ $fn$;
 -- begin_gather: store the members of a gather. Called after resume_gather, and after the members were enqueued.
 --
 -- Params   p_members: in the order of their results; an id occurs twice if two jobs had one unique key. p_found: those
---          that were not added, because they held the key already.
+--          that were not added, because they held the key already. Own members get the tags of p_id.
 -- Returns  no row if all is well. Otherwise a member that waits for p_id, as in gather_circle. Nothing is stored then, and
 --          the caller undoes its transaction.
 -- Locks    that of order_links, if a member can wait for another job: two gathers could close a circle together.
@@ -169,18 +170,37 @@ returns table (member bigint, ordering_key text)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
+    v_tags     constant text[] := (select j.tags from {schema}.job j where j.id = p_id);
     v_may_wait bigint[] := p_found || array(
         select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));
 begin
     if v_may_wait <> '{}' then
+        perform {schema}.yield_keys(p_id, v_may_wait);
         perform {schema}.order_links();
         return query select c.member, c.ordering_key from {schema}.gather_circle(p_id, v_may_wait) c;
         if found then
             return;
         end if;
     end if;
+    update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || v_tags))
+     where v_tags is not null and j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text;
     update {schema}.step s set jobs = p_members where s.job_id = p_id and s.name = p_name and s.number = p_number;
     perform {schema}.link_gathered(p_id, p_members);
+end
+$fn$;
+
+-- done_kind: the kind of a job in the history; null if it is not there. Internal.
+--
+-- Locks    none afterwards. The search locks each day of the history, and rolling its block back frees them.
+create or replace function {schema}.done_kind(p_id bigint) returns text
+language plpgsql stable {pinned_scans} as $fn$
+declare
+    v_kind text;
+begin
+    select h.kind into v_kind from {schema}.history h where h.id = p_id limit 1;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return v_kind;
 end
 $fn$;
 
@@ -190,13 +210,19 @@ $fn$;
 --          status are null if the job's record is gone. value: JSON text; null: no result is stored. owed: the worker that
 --          has ended the job within the last minute lives, and is still to store the result.
 -- Expiry   A result counts for as long as it is there.
+-- History  Only the days since the job's first gather are read and locked. The kind of a member that was done before is null.
 create or replace function {schema}.gathered_ends(p_id bigint, p_members bigint[])
 returns table (id bigint, kind text, status text, value text, reason text, last_error text, owed boolean)
 language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_bytes bigint := 0;
+    v_kinds jsonb;
 begin
+    execute 'select jsonb_object_agg(h.id, h.kind) from {schema}.history h where h.id = any ($1) and h.finished_at >= '
+            || quote_nullable(to_json((select min(s.began_at) - interval '1 hour' from {schema}.step s
+                                        where s.job_id = p_id and s.kind = 'jobs')) #>> '{}')
+       into v_kinds using p_members;
     foreach id in array p_members loop
         select coalesce(j.kind, d.kind, h.kind),
                case when j.id is not null then case when j.lease is null then 'queued' else 'running' end
@@ -210,8 +236,12 @@ begin
           left join {schema}.job j on j.id = m.id
           left join {schema}.dead_letter d on d.id = m.id
           left join {schema}.result r on r.job_id = m.id
-          left join {schema}.job_after l on l.parent = m.id and l.child = p_id
-          left join lateral (select x.kind from {schema}.history x where x.id = m.id limit 1) h on true;
+          left join {schema}.job_after l on l.parent = m.id and l.child + 0 = p_id
+         cross join lateral (select v_kinds ->> m.id::text as kind) h;
+        if status is null then
+            kind := {schema}.done_kind(id);
+            status := case when kind is not null then 'done' end;
+        end if;
         return next;
         v_bytes := v_bytes + coalesce(octet_length(value), 0) + coalesce(octet_length(last_error), 0);
         exit when v_bytes >= 8388608;

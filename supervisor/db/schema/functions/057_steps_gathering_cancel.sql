@@ -25,7 +25,7 @@ begin
                         except
                         select k.id, p_ids[1] from unnest(p_kept) as k (id)) x
                  cross join lateral (select q.headers from {schema}.job q where q.id = x.parent and q.cancel_at is null offset 0) j) m
-         where l.parent = m.parent and l.child = m.child
+         where l.parent = m.parent and l.child - m.child = 0
         returning l.parent, m.own)
     select array_agg(w.parent order by w.parent) into v_own from withdrawn w where w.own;
     return coalesce(v_own, '{}');

@@ -1,4 +1,107 @@
--- The functions of steps that only workers of release 0.2.0 call.
+-- The functions of steps that only workers of releases 0.2.0 and 0.3.0 call, and what the jobs of these releases need.
+
+-- leave_to_later: take a job from a worker of p_release, which could not follow its steps. Internal.
+--
+-- Moves    running -> queued, without a charge. The job then waits for a newer worker, without a limit.
+create or replace function {schema}.leave_to_later(p_id bigint, p_release text, p_why text) returns void
+language plpgsql as $fn$
+begin
+    perform from {schema}.job j
+      join {schema}.session s on s.id = j.lease
+     cross join lateral {schema}.settle(
+               j.lease, array[j.id], array[j.claims], array['unknown'],
+               array[format('release %s.0 cannot go on with this job, which %s. It waits for a service of a later release', p_release, p_why)],
+               array[null], array[null::float8], '{1}', '{300}', 0, null) as settled
+     -- The caller may have lost the job to a newer worker already.
+     where j.id = p_id and not exists (select from {schema}.parent p where p.id = s.parent and p.version not like p_release || '.%');
+end
+$fn$;
+
+-- store_steps without keys and items.
+create or replace function {schema}.store_steps(
+    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
+    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
+    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[]
+) returns setof integer
+language sql as $fn$
+    select * from {schema}.store_steps(p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals,
+                                       p_failures, p_errors, p_ran_s, p_origins, p_seens, p_agains, p_pauses_s, '{}', '{}')
+$fn$;
+
+-- await_steps without keys and items.
+create or replace function {schema}.await_steps(
+    p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
+    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
+) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
+language sql as $fn$
+    select * from {schema}.await_steps(p_session, p_id, p_claims, p_names, p_numbers, p_places, p_kinds, p_origins, p_signals,
+                                       p_untils, p_fors_s, '{}', '{}')
+$fn$;
+
+-- beyond_0_3: why release 0.3.0 would mix up a job's steps or give them other keys; null if it would not. For journal_of,
+-- and for people who want to go back (docs/upgrades.md).
+create or replace function {schema}.beyond_0_3(p_id bigint) returns text
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select case when bool_or(s.item is not null) then 'names the items of its steps'
+                when bool_or(s.origin like '%*%') and bool_or(s.origin !~ '^([^ ]+ ){3}$')
+                    then 'has encrypted steps in several tasks or threads'
+                when bool_or(j.headers ? {begun_by_header} and s.identity is not null and s.origin !~ '^([^ ]+ ){3}$'
+                             and s.kind = 'step' and s.state <> 'done')
+                    then 'has an unfinished step with a key of release 0.2.0'
+                when exists (select from {schema}.past_step p
+                              where p.job_id = p_id and (p.item is not null or p.renewed and p.undone_at is null))
+                    then 'repeats steps with keys of their own' end
+      from {schema}.step s join {schema}.job j on j.id = s.job_id
+     where s.job_id = p_id
+$fn$;
+
+-- journal_of: read_journal for release 0.3.0, whose digest of the code has 12 characters.
+--
+-- Moves    as steps_of does, if the caller could not follow the steps (beyond_0_3).
+create or replace function {schema}.journal_of(p_id bigint)
+returns table (name text, number integer, place integer, kind text, state text, value text, failures integer,
+               origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text)
+language plpgsql as $fn$
+declare
+    v_why text := {schema}.beyond_0_3(p_id);
+begin
+    if v_why is null then
+        return query
+        select s.name, s.number, s.place, s.kind, s.state, s.value, s.failures,
+               regexp_replace(s.origin, '^([^ ]+ [^ ]+ [0-9a-f]{12})[0-9a-f]+', E'\\1'),
+               s.seen, s.again, s.took_s, s.left_s, s.ends, s.ago_s, s.last_error
+          from {schema}.read_journal(p_id) s where s.kind <> 'past';
+    else
+        perform {schema}.leave_to_later(p_id, '0.3', v_why);
+        return next;
+    end if;
+end
+$fn$;
+
+-- begun_by_0_2: whether release 0.2.0 has begun the steps of a job that runs again. A header keeps a yes. Internal.
+--
+-- That release stores nothing before it calls a step's function, so a job without steps counts if 0.2.0 can have run it.
+-- That is safe if a later release ran it instead: this stores a step before its call wherever the two keys would differ.
+create or replace function {schema}.begun_by_0_2(p_id bigint) returns boolean
+language plpgsql as $fn$
+declare
+    v_known boolean;
+    v_since timestamptz;
+begin
+    select j.headers ? {begun_by_header}, j.created_at into v_known, v_since from {schema}.job j
+     where j.id = p_id and not j.headers ? {round_header};
+    if v_known is not false
+       or not (exists (select from {schema}.past_release r where r.release = '0.2' and r.until > v_since)
+               or exists (select from {schema}.parent p where p.version like '0.2.%' and p.expires_at > v_since)) then
+        return v_known is true;
+    end if;
+    update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
+     where j.id = p_id and (select bool_or(s.origin is null) is not false
+                              from (select job_id, origin from {schema}.step union all select job_id, origin from {schema}.past_step) s
+                             where s.job_id = p_id);
+    return found;
+end
+$fn$;
 
 -- note_steps: store steps that running jobs have begun or ended, as store_steps does, but without their origin and order.
 create or replace function {schema}.note_steps(
@@ -42,9 +145,11 @@ create or replace function {schema}.steps_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
 language plpgsql as $fn$
 declare
-    v_why text := {schema}.beyond_previous(p_id);
+    v_why text := coalesce({schema}.beyond_previous(p_id), {schema}.beyond_0_3(p_id));
 begin
     if v_why is null then
+        update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
+         where j.id = p_id and not j.headers ? {begun_by_header};
         return query
         select s.name::text, s.number, s.place, s.kind, s.state, s.value::text, s.failures
           from {schema}.step s
@@ -54,14 +159,7 @@ begin
          order by s.place, s.name, s.number;
         return;
     end if;
-    perform from {schema}.job j
-      join {schema}.session s on s.id = j.lease
-     cross join lateral {schema}.settle(
-               j.lease, array[j.id], array[j.claims], array['unknown'],
-               array['release 0.2.0 cannot go on with this job, which ' || v_why || '. It waits for a service of a later release'],
-               array[null], array[null::float8], '{1}', '{300}', 0, null) as settled
-     -- The caller may have lost the job to a newer worker already.
-     where j.id = p_id and not exists (select from {schema}.parent p where p.id = s.parent and p.version not like '0.2.%');
+    perform {schema}.leave_to_later(p_id, '0.2', v_why);
     return query select '', 0, null::integer, 'step', 'begun', null::text, 0;
 end
 $fn$;

@@ -63,7 +63,7 @@ begin
                     || ', only ' || translate(v_some, E'\r\n', '  ')
                     || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
           || coalesce('. A follow-up has undone ' || translate(v_undone, E'\r\n', '  ')
-                      || ', and the job forgets such a step and those that came after it. A plain retry runs them again', '')
+                      || ', so such a step and those that followed from it no longer count. A plain retry runs them again', '')
           using errcode = '22023';
 end
 $fn$;
@@ -108,28 +108,23 @@ begin
 end
 $fn$;
 
--- forget_steps: let a dead or cancelled job begin again at a step. The messages of forgotten steps wait again, and
+-- leave_steps: move the steps at these places of a job that does not run to its past. Their messages wait again, and
 -- their chunks are taken back. Internal.
 --
--- Params   p_from: as in named_step; null: the first one.
-create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
-language plpgsql as $fn$
+-- Params   p_follow_up: as in past_step. Without one only the keys are kept.
+create or replace function {schema}.leave_steps(p_id bigint, p_places integer[], p_follow_up bigint) returns void
+language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare
-    v_place integer := case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place end;
-begin
-    perform {schema}.forget_from(p_id, v_place, v_place);
-end
-$fn$;
-
--- forget_from: forget the steps of a job that does not run: the one at p_place, and those whose places are after
--- p_after. Internal.
-create or replace function {schema}.forget_from(p_id bigint, p_place integer, p_after integer) returns void
-language plpgsql as $fn$
+    v_now constant timestamptz := clock_timestamp();
 begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
-     where s.job_id = p_id and (s.place = p_place or s.place > p_after) and s.kind = 'step';
-    with gone as (delete from {schema}.step s where s.job_id = p_id and (s.place = p_place or s.place > p_after)
-                  returning s.name, s.number, s.kind)
+     where s.job_id = p_id and s.place = any (p_places) and s.kind = 'step';
+    update {schema}.step s set value = null where p_follow_up is null and s.job_id = p_id and s.place = any (p_places);
+    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place = any (p_places) returning s.*),
+    kept as (
+        insert into {schema}.past_step ({step_columns}, left_at, follow_up, renewed)
+        select {step_columns}, v_now, p_follow_up, false from gone
+         where kind in ('step', 'transaction') or kind <> 'branch' and p_follow_up is not null)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
     perform {schema}.drop_gathered(p_id);
@@ -139,18 +134,33 @@ $fn$;
 -- retry_job_from: retry a dead or cancelled job, and let it begin again at a step. A command of operators. Steps before
 -- it keep their values.
 --
--- Params   p_step: as in named_step; null: the job begins at its start.
+-- Params   p_step: as in named_step; null: the job begins at its start. p_new_keys: whether the stored steps that are
+--          repeated get new keys, so that providers do their work again.
 -- Returns  the id; no row if the job is not dead or cancelled.
 -- Rights   as retry_job.
-create or replace function {schema}.retry_job_from(p_id bigint, p_step text) returns setof bigint
+create or replace function {schema}.retry_job_from(p_id bigint, p_step text, p_new_keys boolean) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_place integer;
 begin
     perform from {schema}.dead_letter d where d.id = p_id for update;
-    if found then
-        perform {schema}.forget_steps(p_id, p_step);
-        return query select * from {schema}.retry_job(array[p_id]);
+    if not found then
+        return;
     end if;
+    v_place := case when p_step is null then 0 else ({schema}.named_step(p_id, p_step, false)).place end;
+    perform {schema}.leave_steps(p_id, array(select s.place from {schema}.step s where s.job_id = p_id and s.place >= v_place), null);
+    if p_new_keys then
+        update {schema}.past_step s set renewed = true where s.job_id = p_id;
+        update {schema}.dead_letter d set headers = jsonb_build_object({undone_header}, '{}'::jsonb) || d.headers where d.id = p_id;
+    end if;
+    return query select * from {schema}.retry_job(array[p_id]);
 end
+$fn$;
+
+-- retry_job_from with the keys that the steps have.
+create or replace function {schema}.retry_job_from(p_id bigint, p_step text) returns setof bigint
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select * from {schema}.retry_job_from(p_id, p_step, false)
 $fn$;
 
 -- answer_step: say what became of a step, and retry its job. A command of operators.

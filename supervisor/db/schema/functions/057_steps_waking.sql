@@ -66,8 +66,13 @@ begin
             if r.turn = v_most then
                 insert into {schema}.gate_note (gate, key) values ({step_gate}, v_key);
             end if;
-            continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id)
-                       or not exists (select from {schema}.job j where j.id = r.job_id and j.lease is null);
+            continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id);
+            with marked as (  -- it has a message and no step yet (057_steps_sending.sql)
+                update {schema}.job j set gated = true
+                 where j.id = r.job_id and j.gated is not true and exists (select from {schema}.message m where m.job_id = r.job_id)
+                returning j.run_at)
+            insert into {schema}.gated (job_id, gate, due_at) select r.job_id, null, m.run_at from marked m on conflict do nothing;
+            continue when not exists (select from {schema}.job j where j.id = r.job_id and j.lease is null);
             with over as materialized (
                 select s.name, s.number from {schema}.step s
                  where s.job_id = r.job_id and s.state || '' = 'waiting'

@@ -21,7 +21,7 @@ $fn$;
 --          payload, cancel, unknown_kind, no_key, operator, parent, expired, deadline. The caller has locked the rows.
 --          p_attempts, p_crashes: the last counts. p_errors, p_entries: the last error, and its entry for noted. Where
 --          one of these four is null, the job keeps what it has.
--- Gates    Their keys are freed, and jobs that wait for them are checked (046_gate.sql).
+-- Gates    Their keys are freed, and jobs that wait for them are checked (046_gate.sql, 063_endings.sql).
 create or replace function {schema}.bury_jobs(
     p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
 ) returns void
@@ -36,6 +36,7 @@ declare
     v_parked   bigint[];
     v_gated    bigint[];
     v_statuses text[];    -- of the gated
+    v_followed boolean;
 begin
     with gone as (
         delete from {schema}.job j
@@ -77,13 +78,21 @@ begin
     if v_cleared is not null then
         delete from {schema}.failed_job f where f.job_id = any (v_cleared);
     end if;
-    if exists (select from {schema}.follow_up f where f.kind = any (v_ended)) then
+    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended));
+    if v_gated is not null then
+        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
+          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
+             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]);
+    end if;
+    if v_followed then
         perform {schema}.follow_up_jobs(v_buried);
+    end if;
+    if v_gated is not null or v_followed then
+        perform {schema}.hold_keys(v_buried);
     end if;
     if v_gated is not null then
         perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
-        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
-          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline';
+        perform {schema}.note_unreceived(v_gated);
     end if;
     if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
         perform {schema}.parents_ended(v_buried);

@@ -36,7 +36,8 @@ $fn$;
 -- Params   p_filter: an object. status: the words that match, which also decide what tables are read. at: the second
 --          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
 --          keys are the conditions of control/selection.py, with lengths of time in seconds. Commands also use
---          is_gathered (a job waits for it in a gather) and holds_order (it is dead and keeps its ordering_key).
+--          is_gathered (a job waits for it in a gather), holds_order (it is dead and keeps its ordering_key) and
+--          no_follow_ups (follows_up).
 --          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
 --          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
 -- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
@@ -53,7 +54,7 @@ create or replace function {schema}.find_jobs(
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
     v_known constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
-                                 failure, older_than, within, payload_contains, error_contains}';
+                                 failure, older_than, within, payload_contains, error_contains, no_follow_ups}';
     v_fits  constant text := $fits$
         ($1 -> 'status' ? x.status
          or x.status = 'queued' and (
@@ -85,6 +86,7 @@ declare
         and (not $1 ? 'holds_order' or exists (
                  select from {schema}.gated g
                   where g.job_id = x.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0))
+        and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
         and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
         and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
         and (not $1 ? 'within'

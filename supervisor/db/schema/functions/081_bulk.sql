@@ -24,6 +24,7 @@ $fn$;
 --          (enqueued longer ago), key (the job's unique_key, ordering_key, concurrency_key or rate_key). after: the id
 --          from which to go on. upto: the last id to cancel. most: how many jobs this call may take, at most 10,000.
 --          kill_after: how long a running job has to stop before its worker is killed. dry_run: only count.
+--          Follow-ups (when_dead) are spared, unless the filter names their kind.
 -- Returns  cancelled: how many jobs were taken out of the queue. asked: how many running jobs are being asked to stop.
 --          edge: call again with after => edge, until it is null. A call may find no job and still have an edge,
 --          because it reads at most 20,000 rows.
@@ -49,6 +50,9 @@ begin
     select m.ids, m.edge into v_ids, edge
       from {schema}.matching(true, statuses, null, kind, queue, older_than, key, after,
                              coalesce(upto, 9223372036854775807), most, 20000) m;
+    if kind is null then
+        v_ids := array(select j.id from {schema}.job j where j.id = any (v_ids) and not {schema}.follows_up(j.headers));
+    end if;
     if dry_run then
         select count(*) filter (where j.lease is null), count(*) filter (where j.lease is not null)
           into cancelled, asked from {schema}.job j where j.id = any (v_ids);

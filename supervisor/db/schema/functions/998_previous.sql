@@ -106,3 +106,15 @@ create or replace function {schema}.pass_rate(p_key text) returns bigint[]
 language sql as $fn$
     select {schema}.unparked({schema}.pass_rate(array[p_key]))
 $fn$;
+
+-- forget_from, forget_steps: what step_undone and retry_job_from of release 0.3.0 call.
+create or replace function {schema}.forget_from(p_id bigint, p_place integer, p_after integer) returns void
+language sql as $fn$
+    select {schema}.leave_steps(
+        p_id, array(select s.place from {schema}.step s where s.job_id = p_id and (s.place = p_place or s.place > p_after)), null)
+$fn$;
+
+create or replace function {schema}.forget_steps(p_id bigint, p_from text) returns void
+language sql as $fn$
+    select {schema}.forget_from(p_id, null, case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place - 1 end)
+$fn$;

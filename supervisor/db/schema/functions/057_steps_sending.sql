@@ -1,0 +1,249 @@
+-- Sending messages, and what becomes of those that a job leaves. 057_steps_messages.sql has how they are received.
+--
+--   the job ends, or a message commits after that --note--> pass_unreceived --> a supervisor logs it --> hand_on_messages
+--                                                                '--of send_or_start, and the job is done--> the next job
+--
+-- What must hold   A job that has a message is marked as gated (pass_steps), so that its end finds the message.
+--                  A message starts at most one job. So a handler that never receives it cannot run for ever.
+-- Rights           The functions for users have those of their owner, as an enqueue.
+
+-- message_refusal: why a job takes no message: done, dead, cancelled, unknown or full. null: it takes one. Internal.
+create or replace function {schema}.message_refusal(p_job bigint) returns text
+language plpgsql {pinned_scans} as $fn$
+declare
+    -- One statement reads both tables, because the job may move between them. No job leaves the history for one of them.
+    v_status constant text := coalesce((select 'living' from {schema}.job j where j.id = p_job),
+                                       (select d.status::text from {schema}.dead_letter d where d.id = p_job));
+begin
+    if v_status is distinct from 'living' then
+        return coalesce(v_status, case when {schema}.done_kind(p_job) is null then 'unknown' else 'done' end);
+    end if;
+    -- Counting takes long, and ids that lie close together make it needless.
+    if (select max(m.id) - min(m.id) + 1 from {schema}.message m where m.job_id = p_job) >= {max_messages} then
+        if (select count(*) from {schema}.message m where m.job_id = p_job and not m.taken) >= {max_messages} then
+            return 'full';
+        end if;
+    end if;
+    return null;
+end
+$fn$;
+
+-- refuse_message: raise the error for what message_refusal has said, unless that is null. Internal.
+create or replace function {schema}.refuse_message(p_job bigint, p_why text) returns void
+language plpgsql as $fn$
+begin
+    if p_why = 'full' then
+        raise exception 'job % has % messages that it has not received, the most: send more when it has caught up',
+                        p_job, {max_messages} using errcode = '54000';
+    elsif p_why is not null then
+        raise exception 'job % is %: only a queued or running job takes messages', p_job, p_why using errcode = '55000';
+    end if;
+end
+$fn$;
+
+-- note_unreceived: leave a note for each of these jobs for which messages wait. Internal.
+create or replace function {schema}.note_unreceived(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    insert into {schema}.gate_note (gate, key)
+    select {step_gate}, 'j:' || i.id from unnest(p_ids) as i (id)
+     where exists (select from {schema}.message m where m.job_id = i.id and not m.taken offset 0);
+    if found then
+        perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many messages
+    end if;
+end
+$fn$;
+
+-- add_message: add a message, unless the job takes none. Internal.
+--
+-- Returns  as message_refusal.
+create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_key text, p_starts jsonb) returns text
+language plpgsql as $fn$
+declare
+    v_why text;
+begin
+    if p_topic is null or octet_length(p_topic) not between 1 and 512 then
+        raise exception 'the topic of a message must have 1 to 512 bytes' using errcode = '22023';
+    end if;
+    perform {schema}.check_value(p_value);
+    v_why := {schema}.message_refusal(p_job);
+    if v_why is null then
+        insert into {schema}.message (job_id, topic, value, unique_key, starts)
+        values (p_job, p_topic, coalesce(p_value, 'null'), p_key, p_starts);
+        perform {schema}.note_unreceived(array[p_job]);
+    end if;
+    return v_why;
+end
+$fn$;
+
+-- try_send: do what send does, but leave the caller's transaction usable if the job takes no message.
+--
+-- Returns  null if the message was added. Otherwise why not: done, dead, cancelled, unknown or full.
+create or replace function {schema}.try_send(p_job bigint, p_topic text, p_value json default 'null') returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    return {schema}.add_message(p_job, p_topic, p_value, null, null);
+end
+$fn$;
+
+-- send: send a message to a queued or running job. For every language:
+--
+--     select supervisor.send(17, 'reply', '{"text": "yes"}');
+--
+-- The message counts when the caller's transaction commits. A job that waits for the topic goes on at once.
+--
+-- Params   p_value: what receive returns.
+-- Errors   55000 if the job has ended or is unknown; 54000 if too many messages wait for it.
+create or replace function {schema}.send(p_job bigint, p_topic text, p_value json default 'null') returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    perform {schema}.refuse_message(p_job, {schema}.try_send(p_job, p_topic, p_value));
+end
+$fn$;
+
+-- adopt_messages: give a job the messages of send_or_start that done jobs with its key have left. Internal.
+--
+-- Params   p_started: the job was added for them, so the oldest one starts no other.
+-- Index    message_key.
+create or replace function {schema}.adopt_messages(p_job bigint, p_key text, p_started boolean) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    with left_over as materialized (
+        select m.job_id, m.id from {schema}.message m
+         where m.unique_key = p_key and not m.taken
+           and not exists (select from {schema}.job j where j.id = m.job_id offset 0)
+           and not exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0)
+           for update skip locked)
+    update {schema}.message m
+       set job_id = p_job, step = null,
+           (unique_key, starts) = (select m.unique_key, m.starts where not p_started or m.id > (select min(x.id) from left_over x))
+      from left_over l where m.job_id = l.job_id and m.id = l.id;
+    perform {schema}.note_unreceived(array[p_job]);
+end
+$fn$;
+
+-- try_send_or_start: do what send_or_start does, but leave the caller's transaction usable if the job takes no message.
+--
+-- Params   p_job: as an element of enqueue_many.
+-- Returns  refusal: as try_send.
+create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
+                                                      out id bigint, out created boolean, out refusal text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_key   text;
+    v_ended bigint;
+begin
+    p_job := p_job || '{"on_conflict": "skip"}';
+    loop
+        select e.id, e.created into id, created from {schema}.enqueue_many(jsonb_build_array(p_job)) e;
+        exit when id = v_ended;  -- it has ended, and still holds the key
+        select {schema}.key_of(j.id, j.unique_key) into v_key from {schema}.job j where j.id = try_send_or_start.id;
+        if created and v_key is null then
+            raise exception 'send_or_start finds its job by a unique_key: give one, or let the handler declare one' using errcode = '22023';
+        elsif created then
+            perform {schema}.adopt_messages(id, v_key, false);
+        end if;
+        -- The job is added for this message only if no older one is ahead of it.
+        if created and not exists (select from {schema}.message m where m.job_id = try_send_or_start.id) then
+            v_key := null;
+        end if;
+        refusal := {schema}.add_message(id, p_topic, p_value, v_key, case when v_key is not null then p_job end);
+        exit when refusal is null or refusal = 'full';
+        v_ended := id;
+    end loop;
+end
+$fn$;
+
+-- send_or_start: send a message to the job with a unique_key, and add that job first if there is none. For every language:
+--
+--     select * from supervisor.send_or_start('chat', 'chat:7', 'line', '"hello"', payload => '{"user": 7}');
+--
+-- If the job is done without having received the message, another such job gets it.
+--
+-- Params   unique_key: null: the one that the handler declares. options: others of the job, as enqueue_many takes them.
+-- Returns  the id of the job, and whether it was added.
+-- Errors   as enqueue and send. An ended job refuses the message only if it still holds its key (unique_for).
+create or replace function {schema}.send_or_start(
+    kind text, unique_key text, topic text, value json default 'null', payload jsonb default '{}', options jsonb default '{}'
+) returns table (id bigint, created boolean)
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_why text;
+begin
+    if jsonb_typeof(options) is distinct from 'object' then
+        raise exception 'options must be a JSON object, such as {"queue": "chat"}' using errcode = '22023';
+    end if;
+    select s.* into id, created, v_why from {schema}.try_send_or_start(
+        options || jsonb_strip_nulls(jsonb_build_object('kind', kind, 'unique_key', unique_key)) || jsonb_build_object('payload', payload),
+        topic, value) s;
+    perform {schema}.refuse_message(id, v_why);
+    return next;
+end
+$fn$;
+
+-- pass_unreceived: deal with the messages that wait for those of these jobs that have ended. Internal; called by pass_notes.
+--
+-- Returns  [id, count, topics, error] for each job whose messages stay. error: why no job could be added for them.
+-- Locks    It waits for a unique key only for a moment, and otherwise leaves a note.
+create or replace function {schema}.pass_unreceived(p_ids bigint[]) returns jsonb
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '20ms' {pinned_joins} as $fn$
+declare
+    v_id    bigint;
+    v_first {schema}.message;
+    v_next  record;
+    v_error text;
+    v_left  jsonb := '[]';
+begin
+    for v_id in
+        select i.id from unnest(p_ids) as i (id)
+         where not exists (select from {schema}.job j where j.id = i.id offset 0)
+           and exists (select from {schema}.message m where m.job_id = i.id and not m.taken offset 0)
+    loop
+        v_error := null;
+        begin
+            select m.* into v_first from {schema}.message m
+             where m.job_id = v_id and not m.taken and m.starts is not null
+               and not exists (select from {schema}.dead_letter d where d.id = v_id)
+             order by m.id limit 1 for update;
+            if found then
+                select e.id, e.created into v_next from {schema}.enqueue_many(jsonb_build_array(v_first.starts - 'after' - 'after_failed')) e;
+                if v_next.id <> v_id then
+                    perform {schema}.adopt_messages(v_next.id, v_first.unique_key, v_next.created);
+                end if;
+            end if;
+            update {schema}.message m set check_at = clock_timestamp() + interval '1 day' where m.job_id = v_id and not m.taken;
+        exception
+            when lock_not_available then
+                insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '500 ms', {step_gate}, 'j:' || v_id);
+                continue;
+            when invalid_parameter_value then
+                v_error := sqlerrm;
+        end;
+        v_left := v_left || coalesce((
+            select jsonb_build_array(jsonb_build_array(v_id, count(*), (array_agg(distinct m.topic))[1:10], v_error))
+              from {schema}.message m where m.job_id = v_id and not m.taken and not {schema}.is_received(m) having count(*) > 0), '[]');
+    end loop;
+    return nullif(v_left, '[]');
+exception when lock_not_available then  -- a table is locked, as by a migration
+    insert into {schema}.gate_note (at, gate, key) select clock_timestamp() + interval '500 ms', {step_gate}, 'j:' || unnest(p_ids);
+    return null;
+end
+$fn$;
+
+-- hand_on_messages: move the messages that an ended job has not received to another job. They keep their order.
+--
+-- Returns  moved: how many there were. refusal: as try_send, for p_to; or living, if p_from has not ended.
+-- Locks    the dead letter of p_from, so that no retry comes in between.
+create or replace function {schema}.hand_on_messages(p_from bigint, p_to bigint, out moved integer, out refusal text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    moved := 0;
+    perform from {schema}.dead_letter d where d.id = p_from for update;
+    refusal := case when exists (select from {schema}.job j where j.id = p_from) then 'living' else {schema}.message_refusal(p_to) end;
+    if refusal is null then
+        update {schema}.message m set job_id = p_to, step = null where m.job_id = p_from and not m.taken and not {schema}.is_received(m);
+        get diagnostics moved = row_count;
+        perform {schema}.note_unreceived(array[p_to]);
+    end if;
+end
+$fn$;

@@ -1,0 +1,150 @@
+-- What an undo means for the job that has ended.
+--
+--   the follow-up undoes a step --step_undone--> that step and its followers are past steps --a retry--> they run again
+--
+-- What must hold   No step is deleted. Only the undone one gets a new key: a provider would answer the old one with what
+--                  was undone.
+
+-- branch_of: the name of the branch in an origin. That of the handler itself is empty. Internal.
+create or replace function {schema}.branch_of(p_origin text) returns text
+language sql immutable as $fn$
+    select coalesce(substring(p_origin from '^[^ ]* [^ ]* [^ ]* (.*)$'), '')
+$fn$;
+
+-- followers: the places of the steps that have followed from an undone one. Internal.
+--
+-- A step follows if it began after its branch had learnt of the undone one. A branch learns of it by getting its outcome,
+-- by the end of a branch that it has started, or from its parent, before its first step. But the end of one task tells
+-- nothing to other tasks of the same function: they are for other items.
+-- Items    If both steps name their items, these decide instead. Without them, the workers of a pool may take each
+--          other's items next time, so their later turns all follow.
+-- Gathers  never follow: their new jobs would have new keys, and repeat what nobody has undone.
+-- Params   p_branch, p_item, p_name: of the undone step. p_seen: when the handler had its outcome.
+create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item integer, p_seen integer) returns integer[]
+language plpgsql stable as $fn$
+declare
+    c_ordinals constant text := '(~[^/#]*)?#[0-9]+';
+    v_knows    jsonb := jsonb_build_object(p_branch, p_seen);  -- since when each branch knows
+    v_acted    jsonb := v_knows;                               -- the same, but not only by the end of another one
+    v_names    text[] := array[p_name];
+    v_places   integer[] := '{}';
+    v_above    text;
+    v_follows  boolean;
+    r          record;
+begin
+    if not exists (select from {schema}.step s where s.job_id = p_id and s.place > p_seen and (s.item <> p_item) is not true) then
+        return v_places;
+    end if;
+    for r in
+        select x.*, regexp_replace(x.branch, c_ordinals, '', 'g') = regexp_replace(p_branch, c_ordinals, '', 'g') as alike
+          from (select s.place, s.name, s.kind, s.item, s.origin, b.branch, min(s.place) over (partition by b.branch) as first
+                  from {schema}.step s cross join lateral {schema}.branch_of(s.origin) as b (branch) where s.job_id = p_id) x
+         where x.place > p_seen and x.kind <> 'jobs' and (x.item <> p_item) is not true
+         order by x.place
+    loop
+        v_follows := (r.item = p_item or v_knows ? r.branch
+                      or r.alike and coalesce(r.item, p_item) is null and r.name = any (v_names) and r.origin not like '1 %') is true;
+        v_above := r.branch;
+        while not v_follows and v_above <> '' loop
+            v_above := regexp_replace(v_above, '/?[^/]*$', '');
+            v_follows := ((case when r.alike then v_acted else v_knows end ->> v_above)::integer < r.first) is true;
+        end loop;
+        continue when not v_follows;
+        v_places := v_places || r.place;
+        if r.name = {branch_end_step} then
+            v_knows := jsonb_build_object(regexp_replace(r.branch, '/?[^/]*$', ''), r.place) || v_knows;
+        elsif not v_acted ? r.branch then
+            v_knows := jsonb_build_object(r.branch, r.place) || v_knows;
+            v_acted := v_acted || jsonb_build_object(r.branch, r.place);
+        end if;
+        if r.alike and r.kind <> 'branch' and r.name <> all (v_names) then
+            v_names := v_names || r.name;
+        end if;
+    end loop;
+    return v_places;
+end
+$fn$;
+
+-- undone_uses: add an undone step without an item to what the header of undone steps has for its name. Internal.
+--
+-- Release 0.3.0 makes keys from this header, and later ones make the same (durable/journal/keys.py). It names the step by
+-- its turn and its branch. Only if these are unknown do all steps of the name get new keys.
+-- Params   p_origin: JSON; its null stands for a step of release 0.2.0. p_places: the followers. A pool may give these to
+--          other branches next time. So if its arguments tell one from the others, the header keeps their digest.
+create or replace function {schema}.undone_uses(
+    p_uses jsonb, p_id bigint, p_follow_up bigint, p_name text, p_number integer, p_origin jsonb, p_places integer[]
+) returns jsonb
+language plpgsql stable as $fn$
+declare
+    c_form  constant text := '^([1-9][0-9]*) [.]?([^ .]*)[^ ]* [^ ]* (.*)$';  -- of an origin: turn, arguments, branch
+    v_parts constant text[] := regexp_match(p_origin #>> '{}', c_form);
+    v_use   constant text := case when p_origin = 'null' then p_number || ' ' else v_parts[1] || ' ' || v_parts[3] end;
+    v_items jsonb;
+begin
+    if v_use is null then
+        return to_jsonb(p_follow_up);
+    end if;
+    p_uses := case jsonb_typeof(p_uses) when 'object' then p_uses when 'number' then jsonb_build_object('all', p_uses) else '{}' end;
+    v_items := coalesce(p_uses -> 'items', '{}');
+    if p_places <> '{}' then
+        select coalesce(jsonb_object_agg(x.item, x.use), '{}') || v_items into v_items
+          from (select o.parts[2] as item, min(o.parts[1] || ' ' || o.parts[3]) as use
+                  from {schema}.step s, regexp_match(s.origin, c_form) as o (parts)
+                 where s.job_id = p_id and s.name = p_name and o.parts[2] ~ '^[0-9a-f]+$'
+                 group by 1 having count(*) = 1 and bool_and(o.parts[3] <> '' and s.place = any (p_places))) x
+         where x.use not in (select e.value from jsonb_each_text(v_items) e);
+    end if;
+    return p_uses || jsonb_build_object(v_use, p_follow_up, coalesce(v_items ->> v_parts[2], v_use), p_follow_up, 'items', v_items);
+end
+$fn$;
+
+-- step_undone: a follow-up has taken back a step of the job that it follows. Internal; its run calls this in a
+-- step_transaction, which checks the token.
+--
+-- It is not stored when a step was cancelled, nor when release 0.2.0 saw one, so there its start counts as its end.
+-- Order    Later steps that stay get a '+' behind their digest of the code: a run need not come to them in their turn.
+-- Returns  false if the job is gone, or has another follow-up by now.
+-- Rights   those of its owner.
+create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_headers jsonb;
+    v_step    record;
+    v_origin  jsonb;
+    v_uses    jsonb;
+    v_places  integer[];
+begin
+    for attempt in 1..3 loop  -- a retry or a cancel may move the row meanwhile
+        select d.headers into v_headers from {schema}.dead_letter d where d.id = p_id for update;
+        exit when found;
+        select j.headers into v_headers from {schema}.job j where j.id = p_id and j.lease is null for update;
+        exit when found;
+    end loop;
+    if v_headers -> {follow_up_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
+        return false;
+    end if;
+    select s.place, s.origin, s.item, case when s.origin is null or s.seen = 0 then s.place else s.seen end as seen into v_step
+      from (select {step_columns}, 'infinity' as left_at from {schema}.step union all select {step_columns}, left_at from {schema}.past_step) s
+     where (s.job_id, s.name, s.number) = (p_id, p_name, p_number) order by s.left_at desc limit 1;
+    -- Under release 0.3.0 an earlier undo may have deleted it. Then the follow-up's payload has its origin.
+    v_origin := case when found then coalesce(to_jsonb(v_step.origin), 'null') else (
+        select jsonb_path_query_first(jsonb_build_array(e.value -> 'steps', e.value -> 'unfinished'),
+                                      '$[*][*] ? (@.name == $name && @.number == $number).origin',
+                                      jsonb_build_object('name', p_name, 'number', p_number))
+          from {schema}.job f, jsonb_each(f.payload) e where f.id = p_follow_up and e.value -> 'id' = to_jsonb(p_id) limit 1) end;
+    v_places := {schema}.followers(p_id, p_name, {schema}.branch_of(v_step.origin), v_step.item, v_step.seen);
+    v_uses := coalesce(v_headers -> {undone_header} -> p_name, '{}');
+    if v_step.item is null then
+        v_uses := {schema}.undone_uses(v_uses, p_id, p_follow_up, p_name, p_number, v_origin, v_places);
+    end if;
+    v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, v_uses));
+    update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
+    update {schema}.job j set headers = v_headers where j.id = p_id;
+    perform {schema}.leave_steps(p_id, v_places || v_step.place, p_follow_up);
+    update {schema}.past_step s set follow_up = p_follow_up, undone_at = clock_timestamp(), renewed = true
+     where (s.job_id, s.name, s.number, s.place) = (p_id, p_name, p_number, v_step.place) and s.undone_at is null;
+    update {schema}.step s set origin = regexp_replace(s.origin, '^([1-9][^ ]* [^ ]* [^ ]*) ', E'\\1+ ')
+     where s.job_id = p_id and s.place > v_step.seen and split_part(s.origin, ' ', 3) not like '%+';
+    return true;
+end
+$fn$;
