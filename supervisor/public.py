@@ -10,7 +10,7 @@ from supervisor.attached import supervisor_service
 from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.client.forecasts import Forecast, forecast
 from supervisor.client.inbox import inbox
-from supervisor.client.messages import send
+from supervisor.client.messages import hand_on_messages, send, send_or_start
 from supervisor.client.nodes import CitusNode, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
@@ -23,7 +23,7 @@ from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
 from supervisor.model.cron import Cron
-from supervisor.model.ended import Ended, EndedStep
+from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
@@ -39,6 +39,7 @@ __all__ = [
     "CitusNode",
     "Cron",
     "Ended",
+    "EndedJob",
     "EndedStep",
     "Enqueued",
     "EnqueuedBatch",
@@ -70,6 +71,7 @@ __all__ = [
     "errors",
     "forecast",
     "get_job",
+    "hand_on_messages",
     "handler",
     "inbox",
     "job_stack",
@@ -88,6 +90,7 @@ __all__ = [
     "result_of",
     "retry_jobs",
     "send",
+    "send_or_start",
     "server_sent_events",
     "signal",
     "stream_of",

@@ -71,6 +71,12 @@ class _RetryForm(CommandForm):
         from_start: Annotated[
             bool, typer.Option("--from-start", help="Begin again at the start, and repeat all steps.")
         ] = False,
+        new_keys: Annotated[
+            bool,
+            typer.Option(
+                "--new-keys", help="With --from or --from-start: give the repeated steps new idempotency keys."
+            ),
+        ] = False,
         rehearse: Annotated[
             int | None,
             typer.Option(
@@ -88,10 +94,13 @@ class _RetryForm(CommandForm):
             ),
         ] = None,
     ) -> None:
-        super().__init__(RetryJobs(from_, from_start))
+        super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
+        self._repeats, self._new_keys = from_ is not None or from_start, new_keys
+        if new_keys and not self._repeats:
+            raise wrong_use("--new-keys", "needs --from or --from-start, which say what is repeated")
         if from_ is not None and from_start:
             raise wrong_use("--from", "and --from-start: give one of the two")
-        if sum((rehearse is not None, canary is not None, from_ is not None or from_start)) > 1:
+        if sum((rehearse is not None, canary is not None, self._repeats)) > 1:
             raise wrong_use("--rehearse", ", --canary and --from: give one of them")
         self._rehearse = rehearse
         self._canary = None if canary is None else read_share(canary)
@@ -109,6 +118,13 @@ class _RetryForm(CommandForm):
 
     def summary(self, answer: Answer) -> str:
         return f"{count(answer.done)} put back"
+
+    def tell(self, out: Console, answer: Answer) -> None:
+        super().tell(out, answer)
+        if answer.done and self._new_keys:
+            out.print("The repeated steps get new keys, so providers do their work again.")
+        elif answer.done and self._repeats:
+            out.print("The repeated steps keep their keys, so providers may skip them. --new-keys gives them new ones.")
 
 
 class _CancelForm(CommandForm):

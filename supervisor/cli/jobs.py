@@ -170,7 +170,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
     for step in steps:
         table.add_row(
             "" if step.began_at is None else step.began_at.astimezone().isoformat(" ", "milliseconds")[:23],
-            output.cell(step.name),
+            output.cell(step.title),
             output.cell(step.state, "bold red" if step.state == "failed" or step.asks else ""),
             "" if step.took_s is None else output.length(step.took_s),
             str(step.failures or ""),

@@ -1,4 +1,4 @@
-"""`supervisor signal`, `supervisor jobs send` and `supervisor jobs answer`: what jobs with steps wait for.
+"""`supervisor signal`, and `jobs send`, `unreceived`, `hand-on` and `answer`: what jobs with steps wait for.
 
 Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/durable.md).
 """
@@ -61,6 +61,54 @@ def send(
         output.print_json({"id": job_id, "topic": topic})
     else:
         output.console().print("sent", style="green")
+
+
+def unreceived(
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="The most rows.")] = 100,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """List the jobs that have ended without receiving all their messages. `jobs show` has the values."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.db.queries import messages as messages_sql
+
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        found = messages_sql.unreceived(conn, settings.schema_, limit)
+    if as_json:
+        output.print_json({"unreceived": [one._asdict() for one in found]})
+        return
+    table = output.table("Unreceived messages", messages_sql.Unreceived._fields, right=("id", "messages"))
+    for one in found:
+        table.add_row(*(output.cell(str(field)) for field in one))
+    output.console().print(table if found else "no ended job has left a message")
+
+
+def hand_on(
+    job_id: JobId,
+    to: Annotated[int, typer.Argument(metavar="OTHER-ID", help="The job that gets them.", show_default=False)],
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Move the messages that an ended job has not received to a queued or running job."""
+    from supervisor.cli import output
+    from supervisor.cli.common import connection, load
+    from supervisor.client.messages import hand_on_messages
+
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings) as conn:
+        moved = hand_on_messages(conn, job_id, to, schema=settings.schema_)
+    if as_json:
+        output.print_json({"id": job_id, "to": to, "moved": moved})
+    elif moved:
+        output.console().print(f"{moved} handed on to job {to}", style="green")
+    else:
+        say(f"job {job_id} has left no message: nothing was changed")
+    if not moved:
+        raise typer.Exit(exit_codes.FAILED)
 
 
 def answer(

@@ -7,7 +7,7 @@ In the handler, `await job.receive("reply")` returns the value.
 Always true: the message counts when the caller's transaction commits, and not otherwise. The messages that one sender
 sends for a topic, one after the other, are received in that order.
 
-Elsewhere: the same for SQL (db/schema/functions/057_steps_messages.sql); receiving (durable/branches/waits.py); the
+Elsewhere: the same for SQL (db/schema/functions/057_steps_sending.sql); receiving (durable/branches/waits.py); the
 page for users (docs/messages.md).
 """
 
@@ -17,17 +17,23 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, overload
 
 from supervisor import adapters
+from supervisor.client.inheriting import with_inherited
+from supervisor.client.tracing import sending
+from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.statements import queue_schema
+from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued, check_int
+from supervisor.model.new_job import NewJob
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.adapters.protocols import AsyncUserConn, UserConn
 
-__all__ = ["send"]
+__all__ = ["hand_on_messages", "send", "send_or_start"]
 
 
 @overload
@@ -44,7 +50,7 @@ def send(
     """Send *value* to *job*, in the transaction that *conn* is in. It waits there until the job receives *topic*.
 
     This locks nothing of the job, and a message whose transaction is still open holds up no other. Messages are removed
-    with their job. Those of a done job stay for up to a day, or for as long as its payload.
+    with their job. Those of a done job stay for a day, or for as long as its payload.
 
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the answer.
@@ -58,8 +64,78 @@ def send(
         InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent.
         SchemaMissing: the database is not migrated.
     """
-    where, job_id = queue_schema(schema), job.id if isinstance(job, Enqueued) else job
-    check_int("job", job_id, 1, 2**63 - 1)
+    return adapters.of(conn).run(messages_sql.send(queue_schema(schema), _id("job", job), topic, _text(topic, value)))
+
+
+@overload
+def send_or_start(
+    conn: UserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
+) -> Enqueued: ...
+@overload
+def send_or_start(
+    conn: AsyncUserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
+) -> Coroutine[Any, Any, Enqueued]: ...
+def send_or_start(
+    conn: UserConn | AsyncUserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
+) -> Enqueued | Coroutine[Any, Any, Enqueued]:
+    """Send *value* to the job that holds the unique key of *job*. If there is none, enqueue *job* and send it to that.
+
+    Both happen in one statement. If the job is done without having received the message, *job* is enqueued then, and
+    gets it. A message starts at most one job. A dead or cancelled job keeps its messages for its retry.
+
+    Args:
+        job: As in `chat.at(unique_key="chat:7").new_job(7)`. Its handler may declare the key instead. The other
+            arguments are those of `send`.
+
+    Returns:
+        The id of the job that has the message, and whether it was created.
+
+    Raises:
+        MessageRefused: The job has too many messages, or it has ended and still holds its key (`unique_for`).
+        InvalidJob: A value is bad, or *job* has no unique key.
+    """
+    if not isinstance(job, NewJob):
+        raise InvalidJob("job", f"must be a NewJob, as from handler.new_job(...), not {type(job).__name__}")
+    if job.as_given and job.unique_key is None:
+        raise InvalidJob("unique_key", "is how send_or_start finds the job: give one, or let the handler declare one")
+    where, text, jobs = queue_schema(schema), _text(topic, value), with_inherited([job])
+
+    def operation() -> Operation[Enqueued]:
+        [keyed] = yield from enqueue_sql.readable_keys(where, jobs)
+        with sending([keyed]) as span:
+            [carried] = span.carried([keyed.sealed()])
+            answer = yield from messages_sql.send_or_start(where, carried.element("skip"), topic, text)
+            span.stored([answer])
+            return Enqueued(*answer)
+
+    return adapters.of(conn).run(operation())
+
+
+@overload
+def hand_on_messages(conn: UserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None) -> int: ...
+@overload
+def hand_on_messages(
+    conn: AsyncUserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None
+) -> Coroutine[Any, Any, int]: ...
+def hand_on_messages(
+    conn: UserConn | AsyncUserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None
+) -> int | Coroutine[Any, Any, int]:
+    """Move the messages that the ended *job* has not received to the job *to*, and return how many there were.
+
+    They keep their order. The role needs the rights of an operator or a worker, so a follow-up can do this.
+
+    Raises:
+        InvalidJob: *job* is still queued or running. The transaction can go on.
+        MessageRefused: *to* takes no message, as for `send`.
+    """
+    return adapters.of(conn).run(messages_sql.hand_on(queue_schema(schema), _id("job", job), _id("to", to)))
+
+
+def _id(field: str, job: Enqueued | int) -> int:
+    return check_int(field, job.id if isinstance(job, Enqueued) else job, 1, 2**63 - 1)
+
+
+def _text(topic: str, value: object) -> str:
+    """Check a message, and return its value as it is stored."""
     check_key("topic", topic, MAX_STEP_NAME_BYTES)
-    text = encode_value(value, field="value", max_bytes=MAX_STEP_BYTES)
-    return adapters.of(conn).run(messages_sql.send(where, job_id, topic, seal(text)))
+    return seal(encode_value(value, field="value", max_bytes=MAX_STEP_BYTES))

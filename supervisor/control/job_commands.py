@@ -44,6 +44,7 @@ class RetryJobs(JobCommand):
     from_step: str | None = None
     from_start: bool = False
     all_or_none: bool = False  # a unique key that is taken is an error
+    new_keys: bool = False
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
@@ -55,7 +56,8 @@ class RetryJobs(JobCommand):
         return replace(wanted, statuses=("dead",))
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        start = commands.Start(self.from_step) if self.from_step is not None or self.from_start else None
+        repeats = self.from_step is not None or self.from_start
+        start = commands.Start(self.from_step, self.new_keys) if repeats else None
         if self.all_or_none:
             answer.note(batch, (yield from commands.put_back(schema, batch, start)))
         else:
@@ -64,7 +66,10 @@ class RetryJobs(JobCommand):
 
 @dataclass(frozen=True)
 class CancelJobs(JobCommand):
-    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop."""
+    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop.
+
+    A filter spares follow-ups (when_dead), unless it names their kind.
+    """
 
     name = verb = "cancel"
     past = "Cancelled"
@@ -76,6 +81,11 @@ class CancelJobs(JobCommand):
     ends_jobs = True
 
     kill_s: float | None = None
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        wanted = super().select(values, any_name=any_name)
+        return replace(wanted, no_follow_ups="kind" not in wanted.conditions)
 
     def disturbs(self, wanted: Selection) -> bool:
         return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)

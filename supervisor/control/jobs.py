@@ -175,6 +175,7 @@ def retry_jobs(
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
+    new_keys: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Retried: ...
@@ -186,6 +187,7 @@ def retry_jobs(
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
+    new_keys: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Coroutine[Any, Any, Retried]: ...
@@ -197,6 +199,7 @@ def retry_jobs(
     dry_run: bool = False,
     from_step: str | None = None,
     from_start: bool = False,
+    new_keys: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Retried | Coroutine[Any, Any, Retried]:
@@ -210,14 +213,18 @@ def retry_jobs(
             given, the job begins after the steps that it has finished. Only for jobs that are given by id. If one of
             them has no such step, InvalidJob names the steps that it has, and no job is put back.
         from_start: It begins again at its start.
+        new_keys: The stored steps that it repeats then get new keys (`Job.step_key`), so providers do their work again.
+            Otherwise they keep their keys.
     """
+    if new_keys and from_step is None and not from_start:
+        raise InvalidJob("new_keys", "needs from_step or from_start, which say what is repeated")
     if (from_step is not None or from_start) and (jobs is None or (from_step is not None and from_start)):
         raise InvalidJob("from_step", "or from_start is for jobs that are given by id, and not both at once")
     # The default is no filter, so with `kind=None` it cannot retry all dead jobs. Beside ids, only "cancelled" is one.
     if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
         filters.pop("status", None)
     step = None if from_step is None else check_key("from_step", from_step)
-    command = RetryJobs(step, from_start, all_or_none=jobs is not None)
+    command = RetryJobs(step, from_start, all_or_none=jobs is not None, new_keys=new_keys)
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
 
 

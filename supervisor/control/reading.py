@@ -66,7 +66,8 @@ class StepInfo:
     Attributes:
         name: As `answer_step` and `retry_jobs` take it: from its second use on with "#" and the number.
         kind: step, transaction, sleep, signal, message or jobs.
-        state: done, failed, cancelled, waits, runs, in doubt, or no value.
+        state: done, failed, cancelled, waits, runs, in doubt, no value, undone, or superseded (by an undo).
+        item: Its `item`, as a text. None if it has none, or if that is encrypted.
         failures: How many tries have failed.
         until: When its wait ends at the latest.
         signal: The signal that it waits for.
@@ -86,6 +87,7 @@ class StepInfo:
     signal: str | None
     jobs: tuple[int, ...]
     _stored: str | None = field(repr=False)
+    item: str | None = None
 
     @property
     def value(self) -> Any:
@@ -288,7 +290,8 @@ def _job(row: Mapping[str, Any]) -> JobInfo:
                 step["until"],
                 step["signal"],
                 tuple(step["jobs"] or ()),
-                step["value"] if told.state == "done" else None,
+                step["value"] if told.state in ("done", "undone", "superseded") else None,
+                told.item,
             )
             for told, step in zip(steps_of(row), row["steps"], strict=True)
         ),

@@ -189,11 +189,13 @@ class Selection:
     Attributes:
         conditions: All conditions but the status, as the SQL takes them. Commands may add some of their own.
         among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
+        no_follow_ups: Follow-ups, and the jobs that they gather, do not match.
     """
 
     statuses: tuple[str, ...]
     conditions: Mapping[str, Any] = field(default_factory=dict)
     among: tuple[int, ...] | None = None
+    no_follow_ups: bool = False
 
     @property
     def narrow(self) -> bool:
@@ -211,7 +213,8 @@ class Selection:
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as the SQL takes it. *at* is when an operator was asked, in seconds since 1970."""
-        return {"status": self.statuses, **self.conditions, **({} if at is None else {"at": at})}
+        spared = {"no_follow_ups": True} if self.no_follow_ups else {}
+        return {"status": self.statuses, **self.conditions, **spared, **({} if at is None else {"at": at})}
 
 
 def status_words(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:

@@ -76,7 +76,7 @@ class Step:
     Attributes:
         at: The time, by the database's clock. None if the database has none.
         what: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown, snoozed, released, retried,
-            cancelled, rescheduled, lease, done; step, waiting: a step of its handler has ended, or waits.
+            cancelled, rescheduled, lease, done, undone; step, waiting: a step of its handler has ended, or waits.
         text: One sentence.
         after_s: Seconds since the previous event. None for the first.
         attempt: The number of the attempt.
@@ -134,6 +134,11 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
         *_beginning(row),
         *map(_entry, entries),
         *map(_of_handler, steps_of(row)),
+        *(
+            Step(one.undone_at, "undone", f"step {one.title} was undone by job {one.follow_up}")
+            for one in steps_of(row)
+            if one.undone_at is not None
+        ),
         *_now(row),
         *_end(row),
     ]
@@ -195,12 +200,14 @@ def _of_handler(one: HandlerStep) -> Step:
     took = "" if one.took_s is None else f" after {length(one.took_s)}"
     tries = f", {one.failures} {'try' if one.failures == 1 else 'tries'} failed" if one.failures else ""
     if one.waits:
-        return Step(one.began_at, "waiting", f"waits in step {one.name} for {one.text}", jobs=one.jobs)
+        return Step(one.began_at, "waiting", f"waits in step {one.title} for {one.text}", jobs=one.jobs)
     error = None
     if one.state == "cancelled" and one.ended_at is None:  # the database does not keep when
         text = f" began, and was later cancelled by the handler{tries}"
     elif one.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
+    elif one.follow_up is not None:
+        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {one.state}"
     elif one.state == "no value":
         text = f": {one.line}"
     elif one.state == "done":
@@ -209,7 +216,7 @@ def _of_handler(one: HandlerStep) -> Step:
         text, error = f": failed{took}{tries}", one.text or None
     else:
         text, error = f" began, and has no result{tries}", one.text or None
-    return Step(one.ended_at or one.began_at, "step", f"step {one.name}{text}", error=error, jobs=one.jobs)
+    return Step(one.ended_at or one.began_at, "step", f"step {one.title}{text}", error=error, jobs=one.jobs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +227,8 @@ class HandlerStep:
         name: As operators write it: its name, and from its second use on "#" and the number.
         kind: step, transaction, sleep, signal, message, jobs.
         state: done, failed, cancelled, waits, runs; in doubt: it has begun, and it is not known whether it has
-            happened; no value: it has happened, but its value cannot be stored or read.
+            happened; no value: it has happened, but its value cannot be stored or read; undone; superseded: it has
+            followed from an undone step, and a retry repeats it.
         took_s: How many seconds it took. None if it has not ended.
         failures: How many tries have failed.
         text: What it returned, as JSON text; what it waits for; or its error. It is empty if the value is large.
@@ -228,6 +236,8 @@ class HandlerStep:
         jobs: The first of the jobs that it has gathered; if some of these have failed, the first of those.
         more_jobs: How many more there are, as far as is known.
         began_at, ended_at: When it began and ended.
+        item: What it is for, if it says so and that is not encrypted.
+        follow_up, undone_at: The job by which it is undone or superseded, and when it was undone.
     """
 
     name: str
@@ -241,6 +251,14 @@ class HandlerStep:
     cut: bool = False
     jobs: tuple[int, ...] = ()
     more_jobs: int = 0
+    item: str | None = None
+    follow_up: int | None = None
+    undone_at: datetime | None = None
+
+    @property
+    def title(self) -> str:
+        """Its name, with its item."""
+        return self.name if self.item is None else f"{self.name} ({self.item})"
 
     @property
     def waits(self) -> bool:
@@ -284,7 +302,10 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
     elif step["state"] == "failed":
         state, text = "failed", _failed(step)
     else:
-        state, text = "done", "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
+        state = step["state"]
+        text = "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
+        if state != "done" and step["value"] is None:
+            text = error
     if step["failed"]:
         jobs, known = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
     else:
@@ -301,6 +322,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         cut=step["cut"],
         jobs=tuple(jobs),
         more_jobs=known - len(jobs),
+        **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
 
 

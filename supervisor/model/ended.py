@@ -36,12 +36,13 @@ _MAY_LOSE_IT: Final = {
 
 
 class EndedStep(BaseModel):
-    """A step or a `step_transaction` of a job that has ended.
+    """A step, a `step_transaction` or a `gather` of a job that has ended.
 
     Attributes:
         name: As the handler has named it.
-        value: What it returned, as plain JSON. None if it is unfinished.
+        value: What it returned, as plain JSON. None if it is unfinished, and for a gather.
         number: Which use of its name it is, from 1.
+        item: Its `item`: a whole number, or else a text. None if it has none.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -49,6 +50,7 @@ class EndedStep(BaseModel):
     name: str
     value: Any = None
     number: int = 1
+    item: int | str | None = None
 
     @property
     def label(self) -> str:
@@ -58,18 +60,39 @@ class EndedStep(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _read(cls, given: Any) -> Any:
-        if isinstance(given, dict) and "stored" in given:  # a JSON text, which keeps the order of keys, or encrypted
-            stored = given["stored"]
-            return {**given, "value": json.loads(stored) if isinstance(stored, str) else _opened(stored)}
-        return given
+        if isinstance(given, dict) and given.get("identity"):
+            given = {**given, "item": _opened(given["identity"]).get("item")}
+        return _with_stored(given, "value")
+
+
+class EndedJob(BaseModel):
+    """A job that an ended job has gathered.
+
+    Attributes:
+        id, kind: Those of the job. The kind is None if the history does not have it.
+        status: done, dead or cancelled. One that other jobs need too may still be queued or running.
+        result: What it returned, as plain JSON. Only the first jobs have theirs if all together exceed 8 MiB.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    id: int
+    kind: str | None = None
+    status: str = "done"
+    result: Any = None
+
+    @model_validator(mode="before")
+    @classmethod
+    def _read(cls, given: Any) -> Any:
+        return _with_stored(given, "result")
 
 
 class Ended(BaseModel):
     """A job that is dead or cancelled, as it was at that moment.
 
-    The handler of `when_dead` gets it, in a job with the headers of the one that has ended. That handler needs no other
-    argument, and is no batch handler. It has no `unique_key`, `ordering_key`, `start_within` or key with braces. A job
-    that is retried and ends badly again gets another follow-up, unless its first one is still to come.
+    The handler of `when_dead` gets it, in a job with the headers and tags of the ended one. That handler needs no
+    other argument, and is no batch handler. It has no `unique_key`, `ordering_key`, `start_within` or key with braces.
+    A job that is retried and ends badly again gets another follow-up, unless its first one is still to come.
 
     To test a follow-up alone, give it `Ended(id=7, kind="order.fulfil", steps=[EndedStep(name="charge", value=1)])`.
 
@@ -79,6 +102,8 @@ class Ended(BaseModel):
         error: Its last error, if it had one.
         payload: Its arguments by name, as plain JSON. For a task of Django it has `args` and `kwargs`.
         unfinished: The steps that it is known to have begun and not finished. They may have had effects.
+        gathers: Its gathers. A retry repeats one only if it is undone itself, and then with new jobs.
+        jobs: The jobs that it has gathered, up to 50,000. The follow-up begins when its own ones have stopped.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -91,6 +116,8 @@ class Ended(BaseModel):
     payload: dict[str, Any] = Field(default_factory=dict, repr=False)
     kept_steps: list[EndedStep] | None = Field(default_factory=list, alias="steps", repr=False)
     unfinished: list[EndedStep] = Field(default_factory=list)
+    gathers: list[EndedStep] = Field(default_factory=list)
+    jobs: list[EndedJob] = Field(default_factory=list, repr=False)
 
     @property
     def steps(self) -> list[EndedStep]:
@@ -110,6 +137,14 @@ class Ended(BaseModel):
     @classmethod
     def _read(cls, given: Any) -> Any:
         return _opened(given)
+
+
+def _with_stored(given: Any, field: str) -> Any:
+    """Read the value that the database has added as a JSON text, which keeps the order of keys, or encrypted."""
+    if not isinstance(given, dict) or "stored" not in given:
+        return given
+    stored = given["stored"]
+    return {**given, field: json.loads(stored) if isinstance(stored, str) else _opened(stored)}
 
 
 def _opened(value: Any) -> Any:

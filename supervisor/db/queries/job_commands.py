@@ -60,6 +60,7 @@ class Start(NamedTuple):
     """Where retried jobs begin again: at the step *step*, or at their start if that is None."""
 
     step: str | None
+    new_keys: bool = False
 
 
 def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Operation[tuple[list[int], list[int]]]:
@@ -94,7 +95,7 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ope
     if start is None:
         back = yield from ask(schema, "retry_job", ids=numbers(ids))
     else:
-        back = yield from _of_step(ask(schema, "retry_job_from", ids=numbers(ids), step=start.step))
+        back = yield from _of_step(ask(schema, "retry_job_from", ids=numbers(ids), **start._asdict()))
     return [row[0] for row in back]
 
 

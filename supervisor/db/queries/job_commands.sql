@@ -32,7 +32,8 @@ select {schema}.retry_job(%(ids)s::bigint[])
 -- retry_job_from: retry jobs one after the other, and let them begin again at a step. See functions/057_steps.sql.
 --
 -- Params   ids. step: null: at their start.
-select b.id from unnest(%(ids)s::bigint[]) as i (id) cross join lateral {schema}.retry_job_from(i.id, %(step)s) as b (id)
+select b.id from unnest(%(ids)s::bigint[]) as i (id)
+ cross join lateral {schema}.retry_job_from(i.id, %(step)s, %(new_keys)s::boolean) as b (id)
 
 
 -- answer_step: say what became of a step, and retry its job. See functions/057_steps_repair.sql.

@@ -1,6 +1,6 @@
 """Sends messages to jobs, and reads those that wait.
 
-Elsewhere: the SQL functions (schema/functions/057_steps_messages.sql); receiving them (steps.py).
+Elsewhere: the SQL functions (schema/functions/057_steps_sending.sql); receiving them (steps.py).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.db.fetch import rows_sync
 from supervisor.db.sending import ask
-from supervisor.errors import MessageRefused
+from supervisor.errors import InvalidJob, MessageRefused
 from supervisor.model.steps import MAX_MESSAGES
 from supervisor.runtime import encryption
 
@@ -43,11 +43,43 @@ class Mailbox(NamedTuple):
     total: int
 
 
+class Unreceived(NamedTuple):
+    """The messages of one topic that an ended job has left."""
+
+    id: int
+    status: str
+    topic: str
+    messages: int
+
+
 def send(schema: str, job_id: int, topic: str, value: str) -> Operation[None]:
     """Send *value* (JSON text) to a job. Raises MessageRefused."""
     [(refusal,)] = yield from ask(schema, "try_send", id=job_id, topic=topic, value=value)
     if refusal is not None:
         raise MessageRefused(job_id, refusal, MAX_MESSAGES)
+
+
+def send_or_start(schema: str, job: str, topic: str, value: str) -> Operation[tuple[int, bool]]:
+    """Send *value* to *job*, an element of a bulk. Return its id, and whether it was added. Raises MessageRefused."""
+    [(job_id, created, refusal)] = yield from ask(schema, "try_send_or_start", job=job, topic=topic, value=value)
+    if refusal is not None:
+        raise MessageRefused(job_id, refusal, MAX_MESSAGES)
+    return job_id, created
+
+
+def hand_on(schema: str, ended: int, to: int) -> Operation[int]:
+    """Move the messages that the job *ended* has left, and return their number. Raises InvalidJob, MessageRefused."""
+    [(moved, refusal)] = yield from ask(schema, "hand_on_messages", ended=ended, to=to)
+    if refusal == "living":
+        raise InvalidJob("job", f"{ended} has not ended, and may still receive its messages: cancel it first")
+    if refusal is not None:
+        raise MessageRefused(to, refusal, MAX_MESSAGES)
+    return int(moved)
+
+
+def unreceived(conn: Connection[Any], schema: str, most: int) -> list[Unreceived]:
+    """What ended jobs have left, the latest job first."""
+    return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=most)]
 
 
 def waiting(conn: Connection[Any], schema: str, job_id: int, *, chars: int | None = None) -> Mailbox:

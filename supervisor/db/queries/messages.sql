@@ -1,4 +1,4 @@
--- try_send: send a message to a job. See functions/057_steps_messages.sql.
+-- try_send: send a message to a job. See functions/057_steps_sending.sql.
 --
 -- Params   id, topic. value: JSON text.
 -- Returns  null, or why the job takes no message.
@@ -17,3 +17,23 @@ select m.topic, to_json(m.sent_at) #>> '{}', left(m.value::text, coalesce(%(char
          order by x.id limit %(most)s::integer) first
   join {schema}.message m on m.job_id = %(id)s::bigint and m.id = first.id
  order by m.id
+
+
+-- try_send_or_start: send a message to the job with a unique key, or add it. See functions/057_steps_sending.sql.
+select id, created, refusal from {schema}.try_send_or_start(%(job)s::text::jsonb, %(topic)s::text, %(value)s::text::json)
+
+
+-- hand_on_messages: move what an ended job has not received to another one. See functions/057_steps_sending.sql.
+select moved, refusal from {schema}.hand_on_messages(%(ended)s::bigint, %(to)s::bigint)
+
+
+-- unreceived_messages: the messages that ended jobs have left, by job and topic, the latest job first.
+--
+-- Params   most: how many rows.
+-- Returns  the job's id and status, the topic, and how many there are.
+-- Index    message_waiting.
+select m.job_id, coalesce((select d.status::text from {schema}.dead_letter d where d.id = m.job_id), 'done'), m.topic, count(*)
+  from {schema}.message m
+ where not m.taken and not exists (select from {schema}.job j where j.id = m.job_id) and (m.step is null or not {schema}.is_received(m))
+ group by m.job_id, m.topic
+ order by m.job_id desc, m.topic limit %(most)s::integer

@@ -51,25 +51,34 @@ select j.*
 --          many, and [id, kind, status] of some. steps_all: how many steps the job has. state: as in the table, or
 --          cancelled: the handler has cancelled the step. needs_answer: its function has run, but the value cannot be
 --          stored or read. The stored form of an error is left out: last_error has its text.
+--          A past step is undone, or superseded: it has followed from an undone one. item: null if it is encrypted.
 -- Locks    none.
 -- Index    step_pkey, history_id.
 with known as (
     select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
-           s.until, s.signal, s.jobs, s.seen, s.again
+           s.until, s.signal, s.jobs, s.seen, s.again, null::bigint as follow_up, null::timestamptz as undone_at,
+           case when s.item is not null then s.identity ->> 'item' end as item
       from {schema}.step s where s.job_id = %(id)s::bigint and s.kind <> 'branch'
      union all
+    select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
+           null, null, s.jobs, s.seen, null, s.follow_up, s.undone_at, s.identity ->> 'item'
+      from {schema}.past_step s where s.job_id = %(id)s::bigint and s.follow_up is not null
+     union all
     select e.ordinality, e.name, e.number, e.kind, e.state, e.value, e.failures, e.last_error, e.began_at, e.ended_at,
-           null, null, e.jobs, e.seen, null
+           null, null, e.jobs, e.seen, null, e.follow_up, e.undone_at, e.item
       from {schema}.history h
      cross join lateral rows from (json_to_recordset(h.steps) as (
            name text, number integer, kind text, state text, value json, failures integer, last_error text,
-           began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer)) with ordinality as e
+           began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer, follow_up bigint, undone_at timestamptz,
+           item text)) with ordinality as e
      where h.id = %(id)s::bigint),
 chosen as materialized (
     select k.*, k.state = 'failed' and k.last_error is not null as erred, count(*) over () as steps_all from known k
      order by (k.ended_at is null and k.seen is distinct from 0 or k.again = 'answer') is true desc, k.place desc
      limit %(most)s::integer)
-select c.name, c.number, c.kind, case when c.seen = 0 and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
+select c.name, c.number, c.kind,
+       case when c.undone_at is not null then 'undone' when c.follow_up is not null then 'superseded'
+            when c.seen = 0 and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
        c.again is not distinct from 'answer' as needs_answer,
        left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
        c.value is not null and not c.erred and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
@@ -80,9 +89,9 @@ select c.name, c.number, c.kind, case when c.seen = 0 and c.again is distinct fr
            select json_build_object('count', json_array_length(c.value -> 'failed'), 'total', c.value -> 'total', 'jobs',
                                     json_agg(json_build_array(f.one -> 0, f.one -> 1, f.one -> 2)))
              from (select e.one from json_array_elements(c.value -> 'failed') as e (one) limit 10) f) end as failed,
-       c.steps_all
+       c.steps_all, c.item, c.follow_up, c.undone_at
   from chosen c
  cross join lateral (
        select case when not c.erred and (%(chars)s::integer is null or pg_column_size(c.value) <= 8192) then c.value::text end as text
        offset 0) v
- order by c.place, c.name, c.number
+ order by c.place, c.began_at, c.name, c.number

@@ -8,7 +8,7 @@ Elsewhere: sessions and settling (worker.py); when and how often each is sent (p
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
@@ -342,6 +342,7 @@ class Passed(NamedTuple):
         needs: What jobs lack: each need with the time when it was closed (epoch microseconds). None as a value: jobs
             that need it may run.
         overdue: The same as *expired*, for jobs that are dead because they were not done in time.
+        unreceived: For each job that has ended without some messages: its id, their number and topics, and an error.
     """
 
     looked: int
@@ -351,6 +352,7 @@ class Passed(NamedTuple):
     expired: list[list[str]] | None = None
     needs: dict[str, int | None] | None = None
     overdue: list[list[str]] | None = None
+    unreceived: list[list[Any]] | None = None
 
 
 async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> Passed:

@@ -158,7 +158,7 @@ select c.id, c.claims, c.kill_in_s, (select j.finish_by from {schema}.job j wher
 -- pass_gates: let jobs pass their gates if they no longer have to wait. See functions/046_notes.sql.
 --
 -- Params   since: read notes from this time on, in epoch seconds. most: the most notes to handle.
-select looked, let_in, next_s, read_ms, expired, needs, overdue
+select looked, let_in, next_s, read_ms, expired, needs, overdue, nullif(current_setting('pg_supervisor.unreceived', true), '')::jsonb
   from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
 
 

@@ -36,6 +36,7 @@ from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import DbClock
+from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
 _MOST: Final = 200
@@ -48,6 +49,8 @@ _LOOKBACK_S: Final = 2.0
 _CHEAP_MS: Final = 5.0
 _DUTY: Final = 50
 _LONGEST_GAP_S: Final = 60.0
+
+log = get_logger("parent")
 
 
 class Gatekeeper:
@@ -107,6 +110,15 @@ class Gatekeeper:
         for outcome, ended in (("expired", passed.expired), ("dead", passed.overdue)):
             for queue, kind in ended or ():
                 metrics().jobs.labels(bounded_label("queue", queue), bounded_label("kind", kind), outcome).inc()
+        for job_id, count, topics, error in passed.unreceived or ():
+            log.warning(
+                "messages.unreceived",
+                job_id=job_id,
+                messages=count,
+                topics=topics,
+                reason="the job has ended" + (f", and no other could be added: {error}" if error else ""),
+                remedy=f"supervisor jobs hand-on {job_id} OTHER-ID; or send with send_or_start",
+            )
         if passed.looked < 0 or passed.read_ms is None:
             self._since = min(self._since, since)
             self._wait_s = _FOUND_S
