@@ -41,6 +41,12 @@ POINTS: Final[Mapping[str, Point]] = {
     "skipped_block": Point(
         "a later run reads what a `step_transaction` did in memory", "it goes on without that", "the job is dead"
     ),
+    "changed_gather": Point(
+        "a later run gives a `gather` another number of jobs", "it gets the stored results", "the job is dead"
+    ),
+    "changed_arguments": Point(
+        "branches share a step's name, and its arguments differ between runs", "their order decides", "it needs `item=`"
+    ),
     "step_in_transaction": Point("a step writes in a surrounding transaction", "it may", "the job is dead"),
     "session_engine": Point(
         "`job_session` or `job_atomic` meets another database, login or isolation level",

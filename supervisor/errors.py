@@ -37,7 +37,7 @@ Elsewhere: what a handler raises on purpose (model/outcome.py).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 
 class SupervisorError(Exception):
@@ -274,11 +274,13 @@ class MessageTimeout(SupervisorError, TimeoutError):
 
     Attributes:
         topic: What the job has asked for.
+        received: The messages that `receive_until` had taken before.
     """
 
     def __init__(self, topic: str) -> None:
         super().__init__(topic)
         self.topic = topic
+        self.received: list[Any] = []
 
     def __str__(self) -> str:
         remedy = "retry the job and send one, or catch MessageTimeout in the handler"

@@ -17,6 +17,7 @@ from supervisor.durable.branches import ending
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Tree, follow, running
 from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.model.steps import UNDONE_HEADER
 
 if TYPE_CHECKING:
     from supervisor.durable.host import Host, Run
@@ -76,6 +77,8 @@ class Root:
         root.coroutine, running[task] = coroutine, root
         try:
             try:
+                if UNDONE_HEADER in self._run.job.headers:  # a key that it takes ahead of a step may be a new one
+                    await self.steps.conductor.load()
                 value = await follow(root, coroutine)
                 if tree.others and self._steps is None:
                     await asyncio.sleep(0)  # a task that it has just made may ask for a step
@@ -112,6 +115,8 @@ class Root:
         goes_on = False
         try:
             try:
+                if UNDONE_HEADER in self._run.job.headers and asyncio._get_running_loop() is None:
+                    self.steps.conductor.finish(self.steps.conductor.load())
                 value = call()
             except BaseException as error:
                 if self._steps is None or isinstance(error, KeyboardInterrupt):

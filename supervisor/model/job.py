@@ -31,10 +31,12 @@ from supervisor.model.streams import MAIN, StreamWriter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Sequence
+    from uuid import UUID
 
     from supervisor.adapters.protocols import AsyncConn, SyncConn
     from supervisor.model.backoff import Backoff, BackoffFunction
     from supervisor.model.ended import EndedStep
+    from supervisor.model.items import Item
     from supervisor.model.job_options import Seconds
     from supervisor.model.new_job import NewJob
 
@@ -96,20 +98,27 @@ class Steps(Protocol):
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
         timeout: Seconds | None,
+        item: Item | None,
         *,
         kind: str = "step",
     ) -> Any: ...
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
-    def transaction(self, name: str, timeout: Seconds | None) -> StepTransaction: ...
-    def sleep(self, name: str, duration: Seconds) -> Any: ...
-    def sleep_until(self, name: str, when: datetime) -> Any: ...
-    def wait_for(self, signal: str, timeout: Seconds | None) -> Any: ...
-    def receive(self, topic: str, timeout: Seconds | None) -> Any: ...
-    def gather(self, name: str, jobs: Sequence[NewJob]) -> Any: ...
-    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any: ...
+    def transaction(self, name: str, timeout: Seconds | None, item: Item | None) -> StepTransaction: ...
+    def sleep(self, name: str, duration: Seconds, item: Item | None) -> Any: ...
+    def sleep_until(self, name: str, when: datetime, item: Item | None) -> Any: ...
+    def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None) -> Any: ...
+    def receive(self, topic: str, timeout: Seconds | None, item: Item | None) -> Any: ...
+    def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None) -> Any: ...
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None) -> Any: ...
     def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
-    def key(self, name: str | None) -> str: ...
+    def key(self, name: str | None, item: Item | None) -> str: ...
+    def now(self, item: Item | None) -> Any: ...
+    def uuid(self, item: Item | None) -> UUID: ...
+    def random(self, item: Item | None) -> float: ...
+    def receive_until(
+        self, topic: str, condition: Callable[[list[Any]], object], timeout: Seconds | None, item: Item | None
+    ) -> Any: ...
     def stream(self, name: str) -> StreamWriter: ...
     def series(self, *, for_parent: bool) -> Series: ...
 
@@ -320,6 +329,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Awaitable[T]: ...
@@ -333,6 +343,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any: ...
@@ -345,6 +356,7 @@ class Job:
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
         find_after: Seconds = FIND_AFTER_S,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any:
@@ -365,9 +377,8 @@ class Job:
         run ends only when none of its steps runs any more. If a step's thread outlasts the job's `timeout`, its worker
         is killed.
 
-        If only one branch uses *name*, the arguments may differ between runs. If several do, the arguments tell their
-        steps apart: pass the item as a plain value, or as an object with public attributes. The job stops if it cannot
-        match them.
+        If only one branch uses *name*, the arguments may differ between runs. If several do, give *item*. Without it
+        their arguments tell their steps apart, and the job stops if it cannot match them.
 
         A handler that has had no step when it returns waits only for the branches whose code shows one. If another
         branch asks for a step later, it is cancelled, and the log says `step.too_late`.
@@ -375,6 +386,9 @@ class Job:
         Args:
             name: Names the step. If it is used again, in a loop or by another branch, each use is a step of its own.
             function: Its return annotation says how the value is stored and read back, as for results.
+            item: What the step is for, in a loop or a pool: a text, a whole number, a UUID, a date, a path, an enum or
+                a tuple of these. Name and item then identify the step and make its key, in any branch and order, and
+                whatever its arguments are. A second use of both is a second step. Waits and transactions take it too.
             find: If the process dies while the function runs, it is unknown whether it has had its effect. Then *find*
                 is called first, with the same arguments. It returns the value, `Found(value)`, or None if the function
                 has had no effect and must run again. It raises `InDoubt` if it cannot say.
@@ -392,20 +406,23 @@ class Job:
             StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
             InvalidStep: The step cannot be stored or read back. The job is dead, even if the handler catches this.
         """
-        return self._steps(name, formerly).step(name, function, args, find, attempts, backoff, find_after, timeout)
+        return self._steps(name, formerly).step(
+            name, function, args, find, attempts, backoff, find_after, timeout, item
+        )
 
     def undo(self, step: EndedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
         """In a handler of `when_dead`: take back *step*, of `ended.steps` or `.unfinished`, by a step with *function*.
 
-        A retry of the ended job repeats that step, and each step that began after it had ended. For a step that the
-        handler had cancelled, its start counts instead. The *options* are those of `step`. Await it in an `async def`
-        handler.
+        A retry of the ended job repeats that step with a new key. With their old keys it repeats the steps that have
+        followed from it: those that began later in its branch, in a branch that began later, or in the parent once that
+        branch had ended. It repeats no step of another `item`, and a gather only if that is undone itself
+        (`ended.gathers`). The *options* are those of `step`. Await it in an `async def` handler.
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
     @overload
     def step_transaction(
-        self, name: str, *, timeout: Seconds | None = None, formerly: str | Sequence[str] = ()
+        self, name: str, *, item: Item | None = None, timeout: Seconds | None = None, formerly: str | Sequence[str] = ()
     ) -> StepTransaction: ...
     @overload
     def step_transaction(
@@ -413,6 +430,7 @@ class Job:
         name: str,
         function: Callable[..., Coroutine[Any, Any, T]],
         *args: object,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Awaitable[T]: ...
@@ -422,6 +440,7 @@ class Job:
         name: str,
         function: Callable[..., Any],
         *args: object,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any: ...
@@ -430,6 +449,7 @@ class Job:
         name: str,
         function: Callable[..., Any] | None = None,
         *args: object,
+        item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any:
@@ -450,7 +470,7 @@ class Job:
 
         Branches that use the same *name* are told apart by the variables of the `for` loops around the call, by what
         `queue.get()` or `pop()` has returned, and by the texts and numbers that their functions were called with. If
-        your item is none of these, put it into the name. The same holds for waits.
+        your item is none of these, give it as *item*. The same holds for waits.
 
         Args:
             timeout: How long it may take; for a block, without the wait for a connection. Then an async one
@@ -462,10 +482,12 @@ class Job:
         """
         steps = self._steps(name, formerly)
         if function is None:
-            return steps.transaction(name, timeout)
-        return steps.step(name, function, args, None, 1, None, FIND_AFTER_S, timeout, kind="transaction")
+            return steps.transaction(name, timeout, item)
+        return steps.step(name, function, args, None, 1, None, FIND_AFTER_S, timeout, item, kind="transaction")
 
-    def sleep(self, name: str, duration: Seconds, *, formerly: str | Sequence[str] = ()) -> Any:
+    def sleep(
+        self, name: str, duration: Seconds, *, item: Item | None = None, formerly: str | Sequence[str] = ()
+    ) -> Any:
         """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
 
         The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
@@ -483,13 +505,15 @@ class Job:
         a sleep, are not stored. For them, a later run lets the branch's steps take as long as before, for a minute in
         all.
         """
-        return self._steps(name, formerly).sleep(name, duration)
+        return self._steps(name, formerly).sleep(name, duration, item)
 
-    def sleep_until(self, name: str, when: datetime, *, formerly: str | Sequence[str] = ()) -> Any:
+    def sleep_until(
+        self, name: str, when: datetime, *, item: Item | None = None, formerly: str | Sequence[str] = ()
+    ) -> Any:
         """Go on at *when*, a datetime with a time zone. See `sleep`."""
-        return self._steps(name, formerly).sleep_until(name, when)
+        return self._steps(name, formerly).sleep_until(name, when, item)
 
-    def wait_for(self, signal: str, timeout: Seconds | None = None) -> Any:
+    def wait_for(self, signal: str, timeout: Seconds | None = None, *, item: Item | None = None) -> Any:
         """Go on when *signal* was sent, and return its value. See `sleep`; `supervisor.signal` sends one.
 
         A signal that was sent before counts too. Only the first one of a name counts.
@@ -497,17 +521,19 @@ class Job:
         Raises:
             SignalTimeout: It did not come within *timeout*. If the handler does not catch this, the job is dead.
         """
-        return self._steps().wait_for(signal, timeout)
+        return self._steps().wait_for(signal, timeout, item)
 
-    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None = None) -> Any:
+    def wait_for_first(
+        self, signals: Sequence[str], timeout: Seconds | None = None, *, item: Item | None = None
+    ) -> Any:
         """Go on when one of *signals* was sent, and return its `name` and `value`, as a named tuple. See `wait_for`.
 
         Raises:
             SignalTimeout: None of them came within *timeout*.
         """
-        return self._steps().wait_for_first(signals, timeout)
+        return self._steps().wait_for_first(signals, timeout, item)
 
-    def receive(self, topic: str, timeout: Seconds | None = None) -> Any:
+    def receive(self, topic: str, timeout: Seconds | None = None, *, item: Item | None = None) -> Any:
         """Take the next message of *topic* that `supervisor.send` has sent to this job, and return its value.
 
         If there is none, wait for one; see `sleep`. Each message is taken once, the oldest first. A call that is
@@ -520,12 +546,53 @@ class Job:
             MessageTimeout: None came within *timeout*, which may be 0. If the handler does not catch this, the job is
                 dead.
         """
-        return self._steps().receive(topic, timeout)
+        return self._steps().receive(topic, timeout, item)
 
-    def gather(self, name: str, jobs: Sequence[NewJob], *, formerly: str | Sequence[str] = ()) -> Any:
+    def receive_until(
+        self,
+        topic: str,
+        condition: Callable[[list[Any]], object],
+        timeout: Seconds | None = None,
+        *,
+        item: Item | None = None,
+    ) -> Any:
+        """Take messages of *topic* until *condition* is true for the list of their values, and return that list.
+
+        The condition is first asked with an empty list. It must depend only on its list and on what steps have
+        returned. Each message is taken as by `receive`, and stays taken if this call is cancelled.
+
+        Raises:
+            MessageTimeout: *timeout* has passed, which counts for all messages together. Its `received` has those that
+                came. After `jobs retry` it counts anew.
+        """
+        return self._steps().receive_until(topic, condition, timeout, item)
+
+    def now(self, *, item: Item | None = None) -> Any:
+        """Return the time at which the job first came here, as a datetime in UTC. Await it in an `async def` handler.
+
+        Right after a step or a wait, this is when the handler got its outcome, and nothing is written. Other readings
+        are stored together, before the next step begins. In a pool, give *item*. In a test, a wait moves this clock.
+        """
+        return self._steps().now(item)
+
+    def uuid(self, *, item: Item | None = None) -> UUID:
+        """Return a new UUID, and the same one in each later run. Do not await it. In a pool, give *item*.
+
+        It is computed from the job's id and time of creation, so it is no secret. Make a token inside a step.
+        """
+        return self._steps().uuid(item)
+
+    def random(self, *, item: Item | None = None) -> float:
+        """Return a number from 0 up to 1, as `uuid` returns a UUID. For more, use `random.Random(job.random())`."""
+        return self._steps().random(item)
+
+    def gather(
+        self, name: str, jobs: Sequence[NewJob], *, item: Item | None = None, formerly: str | Sequence[str] = ()
+    ) -> Any:
         """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.
 
-        Make the jobs with `handler.new_job(...)`. If this job is cancelled, they are cancelled too.
+        Make the jobs with `handler.new_job(...)`. They get the tags of this job, and are cancelled with it. A later run
+        may give them in another order.
         They need no `result_for`. If another job holds the unique key of one, this waits for that job instead, which
         needs a `result_for` if it has begun already. A job that would wait for its own parent, by an ordering key, a
         unique key or `after`, is refused before any is enqueued.
@@ -533,7 +600,7 @@ class Job:
         Raises:
             JobsFailed: Some are dead or cancelled, or a result is gone. If that is not caught, the job is dead.
         """
-        return self._steps(name, formerly).gather(name, jobs)
+        return self._steps(name, formerly).gather(name, jobs, item)
 
     def restart(self, /, **arguments: object) -> NoReturn:
         """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.
@@ -547,17 +614,19 @@ class Job:
         """
         self._steps().restart(arguments)
 
-    def step_key(self, name: str | None = None) -> str:
+    def step_key(self, name: str | None = None, *, item: Item | None = None) -> str:
         """Return a key that is unique to this job and this step, and the same in every run.
 
         Give it to a provider as its idempotency key. In the function of a step it is the key of that step, and *name*
-        may be left out. Elsewhere it is for the next use of *name* in this branch.
+        may be left out. Elsewhere it is for the next use of *name* for *item*, or else in this branch.
 
-        A key belongs to the first, second or later use of a name, whatever its arguments are. So after `jobs retry
-        --from` or `--from-start` a loop must get the same items in the same order. If it may not, or if a pool
-        hands them out, give the provider a key that you make from the item's id.
+        It is stored with the step. Only an undo and `jobs retry --new-keys` give a repeated step another one. Without
+        `item=`, a key belongs to the first, second or later use of a name, whatever its arguments are.
+
+        A step of the handler itself is stored only when it ends, unless it has `find` or its job a follow-up. If such a
+        call is lost, and a deploy gives it an `item` just then, it is repeated with another key.
         """
-        return self._steps().key(name)
+        return self._steps().key(name, item)
 
     def stream(self, name: str = MAIN) -> StreamWriter:
         """Return what writes chunks for clients that read along (`supervisor.stream_of`). Call it in a step's function.

@@ -24,7 +24,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from supervisor import compatibility
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
-from supervisor.db.queries.steps import readable
+from supervisor.db.queries.steps import read_step
 from supervisor.db.schema import expected_release
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.model.finders import find
@@ -117,7 +117,7 @@ def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findin
             findings.add("jobs", job.kind, shared, [job.id])
         if found is None and steps:
             try:
-                replays.append(Replay(job, [readable(step) for step in steps]))
+                replays.append(Replay(job, [read_step(step) for step in steps]))
             except CannotDecrypt as error:
                 found = Misfit("key", str(error))
         if found is not None:

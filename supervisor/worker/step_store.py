@@ -75,6 +75,7 @@ class StepStore:
     """
 
     streams_live = True
+    skips_time = False
 
     def __init__(
         self,

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from supervisor import Job
-from supervisor.durable.inferred.code_digest import code_of
+from supervisor.durable.inferred.code_digest import code_of, is_same_code
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
@@ -75,3 +75,25 @@ def test_a_digest_of_the_functions_alone_still_means_the_same_code(stage):
     code = code_of(order)
     stage.start(order).conn.execute("update supervisor.step set origin = replace(origin, %s, %s)", [code, code[:6]])
     assert "although the code is the same" in stage.finish().error("step")
+
+
+@pytest.mark.parametrize(
+    ("edited", "same"),
+    [
+        ("# why\nN = 1\ndef order(): return N", True),
+        ('"""Orders."""\nN = (1)\n\n\ndef order():\n    """One."""\n    return N', True),
+        ("N = 2\ndef order(): return N", False),
+    ],
+    ids=["comment", "docstrings and layout", "constant"],
+)
+def test_an_edit_that_changes_no_statement_is_no_change(tmp_path, monkeypatch, edited, same):
+    def code(place, text):
+        place.mkdir()
+        (place / "edited_shop.py").write_text(text)
+        monkeypatch.syspath_prepend(place)
+        try:
+            return code_of(importlib.import_module("edited_shop").order)
+        finally:
+            del sys.modules["edited_shop"]
+
+    assert is_same_code(code(tmp_path / "a", "N = 1\ndef order(): return N"), code(tmp_path / "b", edited)) == same

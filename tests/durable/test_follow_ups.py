@@ -125,7 +125,7 @@ def test_a_follow_up_has_its_own_options_and_the_headers_of_the_application(stag
     stage.go().go()
     [job], [ended] = told.jobs, told.got
     assert (job.queue, job.max_attempts, job.headers) == ("later", 7, {"tenant": 3, "supervisor-follows": added.id})
-    assert list(get_job(stage.conn, job.id).tags) == ["undo"]
+    assert list(get_job(stage.conn, job.id).tags) == ["order", "undo"]
     assert (ended.status, ended.reason, ended.error, ended.steps) == ("cancelled", "operator", None, [])
 
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+from contextlib import suppress
+from uuid import UUID, uuid5
 
 import pytest
 
@@ -129,3 +131,43 @@ def test_a_block_that_has_counted_stops_the_job(stage):
         return count
 
     assert "has changed 'count'" in handed_over(stage, order, ("save", 1, "transaction", None)).error("step")
+
+
+@pytest.fixture
+def upgrading(stage):
+    """A supervisor of 0.2.0 runs beside this release."""
+    stage.conn.execute(
+        "insert into supervisor.parent (id, name, host, pid, version, state, expires_at) "
+        "values (2, 'old', 'old', 2, '0.2.0', 'running', now() + '1 hour')"
+    )
+
+
+@pytest.mark.parametrize("ahead", [False, True])
+def test_calls_that_0_2_has_lost_in_tasks_are_repeated_with_its_keys(stage, upgrading, ahead):
+    async def order(job):
+        async def one(number):
+            key = job.step_key("charge") if ahead else None
+            text = f"{job.id} {job.created_at.timestamp():.6f} charge {number}"
+            then = str(uuid5(UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e"), text))
+            return await job.step("charge", lambda: key or job.step_key()) == then
+
+        return await asyncio.gather(one(1), one(2))
+
+    assert handed_over(stage, order).result == [True, True]
+
+
+def test_a_job_that_0_2_has_begun_goes_on_in_branches_in_the_order_of_its_times(stage, upgrading):
+    async def order(job):
+        async def one(who):
+            await job.step("look up", str, who)
+            return await job.step("charge", stage.do, who)
+
+        with suppress(TimeoutError):
+            await asyncio.wait_for(job.step("advice", asyncio.sleep, 600), 0.05)
+        charged = await asyncio.gather(one("ann"), one("bob"))
+        await job.sleep("rest", 60)
+        return charged
+
+    steps = [("look up", 2, "step", ""), ("look up", 1, "step", ""), ("charge", 1, "step", "bob")]
+    assert handed_over(stage, order, *steps, ended="now() - (9 - place) * interval '1 s'").result == ["ann", "bob"]
+    assert stage.effects == ["ann"]

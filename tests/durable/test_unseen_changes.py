@@ -135,6 +135,8 @@ def test_threads_without_steps_complete_in_the_same_order_in_each_run(stage):
 def test_gathered_jobs_in_other_places_stop_the_job(stage, later):
     @handler("unseen.echo")
     def echo(word: str) -> str:
+        if later == "ba":  # release 0.3.0 does not store which job is in which place
+            stage.conn.execute("update supervisor.step set identity = null")
         return word
 
     def send(job: Job):

@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import Connection
 
-from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.db.statements import render
 from supervisor.model.claims import ClaimedJob
 
@@ -35,17 +34,17 @@ select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
  where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_WANTED}
  order by x.id limit {_PAGE}
 """
-# As journal_of, but no wait has ended.
+# As read_journal, but no wait has ended.
 _STEPS: Final = """
 select s.job_id, s.name, s.number, s.place, s.kind, s.state,
        case when s.state not in ('waiting', 'woken') then s.value::text end, s.failures, s.origin, s.seen, s.again,
        null, null, null,
        case when s.origin is null then extract(epoch from now() - s.ended_at)::float8 end,
-       case when s.origin is null and s.state = 'begun' then s.last_error end
+       case when s.origin is null and s.state = 'begun' then s.last_error end, s.identity::text
   from (select *$journal from {schema}.step where job_id = any (%(ids)s)) s
  order by s.job_id, s.place, s.name, s.number
 """
-_NO_JOURNAL: Final = ", null::text as origin, null::int as seen, null::text as again"
+_LATER_COLUMNS: Final = {"origin": "text", "seen": "int", "again": "text", "identity": "json"}
 _SCHEDULES: Final = f"""
 select x.name, x.kind, x.payload::text from {{schema}}.schedule x
  where x.added_at is not null and x.retired_at is null and {_WANTED} order by x.name
@@ -72,10 +71,10 @@ class Share(NamedTuple):
 
 
 class StoredJob(NamedTuple):
-    """A job as its next run would get it, and its steps, which may be encrypted."""
+    """A job as its next run would get it, and the rows of its steps, for `read_step`."""
 
     job: ClaimedJob
-    steps: list[StoredStep]
+    steps: list[list[Any]]
 
 
 def _rows(conn: Connection, schema: str, text: str, **parameters: object) -> list[tuple[Any, ...]]:
@@ -95,14 +94,15 @@ def extent(conn: Connection, schema: str, wanted: Wanted) -> tuple[int, int]:
 def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJob]]:
     """The jobs of *share*. Each page is read in one short snapshot."""
     columns, after = _columns(conn, schema, "step"), 0
-    text = _STEPS.replace("$journal", "" if "origin" in columns else _NO_JOURNAL)
+    missing = (f", null::{type_} as {name}" for name, type_ in _LATER_COLUMNS.items() if name not in columns)
+    text = _STEPS.replace("$journal", "".join(missing))
     while True:
-        steps: defaultdict[int, list[StoredStep]] = defaultdict(list)
+        steps: defaultdict[int, list[list[Any]]] = defaultdict(list)
         with conn.transaction():
             conn.execute("set transaction isolation level repeatable read, read only")
             jobs = [ClaimedJob(*row) for row in _rows(conn, schema, _JOBS, after=after, **share._asdict())]
             for job_id, *row in _rows(conn, schema, text, ids=[job.id for job in jobs]) if jobs and columns else ():
-                steps[job_id].append(step_of(*row))
+                steps[job_id].append(row)
         if not jobs:
             return
         yield [StoredJob(job, steps[job.id]) for job in jobs]

@@ -4,11 +4,13 @@ Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does w
 """
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypedDict, TypeVar
 
 from psycopg import Connection
+from pydantic_core import from_json, to_json
 
 from supervisor.adapters.operation import Operation
 from supervisor.db.arrays import numbers, quoted, seconds
@@ -17,9 +19,42 @@ from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import keyring, open_, seal
 
+PAST: Final = "past"
+"""The kind of the rows of a journal that are no steps any more (`read_journal`)."""
+
+_OF_ARGUMENTS: Final = re.compile(r"[0-9a-f]{12}")
+_OF_BRANCHES: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")
+
+
+class Identity(TypedDict, total=False):
+    """What is stored about a step, and may tell of its arguments. It is encrypted as its value is.
+
+    Attributes:
+        key: Its `step_key`.
+        item, use: What it is for, and which use of its name for that item it is.
+        item_number: What the database knows the item by.
+        at: When the handler got its outcome, in seconds since 1970.
+        due: In a test, the time to which the end of its wait moves the clock.
+        retried: Its time limit had passed, and has begun anew.
+        jobs: For a gather, a digest of each of its jobs.
+        hidden: The digest and the branch of its origin, if the row has asterisks for what is made from arguments.
+        in_clear: Nothing is hidden, because release 0.3.0 has stored steps of the job, and may have to go on with it.
+    """
+
+    key: str
+    item: int | str
+    use: int
+    item_number: int
+    at: float
+    due: float
+    retried: bool
+    jobs: list[str]
+    hidden: list[str]
+    in_clear: bool
+
 
 class StoredStep(NamedTuple):
-    """One step that a job has begun. Migrations 0017 and 0030 describe the fields, `journal_of` the last four."""
+    """One step that a job has begun. Migrations 0017, 0030 and 0044 and `read_journal` describe the fields."""
 
     name: str
     number: int
@@ -36,14 +71,15 @@ class StoredStep(NamedTuple):
     ends: str | None = None
     ago_s: float | None = None
     last_error: str | None = None
+    identity: Identity | None = None
 
 
 _NOTHING: Final = (None,) * len(StoredStep._fields)
 
 
-def step_of(*fields: Any) -> StoredStep:
+def step_of(*fields: Any, identity: Identity | None = None) -> StoredStep:
     """The same as `StoredStep(*fields)`, in half the time. Each step of a job makes several."""
-    return tuple.__new__(StoredStep, fields + _NOTHING[len(fields) :])
+    return tuple.__new__(StoredStep, (*fields, *_NOTHING[len(fields) : -1], identity))
 
 
 class StepNote(NamedTuple):
@@ -73,6 +109,7 @@ class Wait(NamedTuple):
     signal: str | None = None
     until: datetime | None = None
     for_s: float | None = None
+    identity: Identity | None = None
 
 
 class WaitAnswer(NamedTuple):
@@ -108,7 +145,7 @@ def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Se
 def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     """The parameters of store_steps."""
     ids, tokens, steps, errors, ran_s, pauses_s = zip(*notes, strict=True)
-    names, uses, places, kinds, states, values, failures, origins, seens, agains, *_ = zip(*steps, strict=True)
+    names, uses, places, kinds, states, values, failures, _, seens, agains, *_ = zip(*steps, strict=True)
     return {
         "session": session,
         "ids": numbers(ids),
@@ -122,11 +159,43 @@ def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
         "failures": numbers(failures),
         "errors": _rare(errors),
         "ran_s": numbers(ran_s) if None in ran_s else seconds(ran_s),
-        "origins": array(origins),
+        **_identified(steps),
         "seens": numbers(seens),
         "agains": _rare(agains),
         "pauses_s": "{}" if pauses_s.count(None) == len(notes) else numbers(pauses_s),
     }
+
+
+def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, str]:
+    """The parameters for the origins and identities of *steps*."""
+    if keyring() is None:
+        both = [(one.origin, None if one.identity is None else to_json(one.identity).decode()) for one in steps]
+    else:
+        both = [_sealed(one.origin, one.identity) for one in steps]
+    origins, identities = zip(*both, strict=True) if both else ((), ())
+    items = [None if one.identity is None else one.identity.get("item_number") for one in steps]
+    return {"origins": array(origins), "identities": array(identities), "items": numbers(items) if any(items) else "{}"}
+
+
+def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
+    """Encrypt *identity*, with the digests of *origin*: by these, a reader could confirm a guess of an argument."""
+    if identity is None:
+        return origin, None
+    if origin is not None and "in_clear" not in identity:
+        turn, digest, code, branch = origin.split(" ", 3)
+        identity = identity | {"hidden": [digest, branch]}
+        origin = f"{turn} {_OF_ARGUMENTS.sub('*', digest)} {code} {_OF_BRANCHES.sub('*', branch)}"
+    return origin, seal(to_json(identity).decode())
+
+
+def read_step(row: Sequence[Any]) -> StoredStep:
+    """The step in a *row* of `read_journal`, decrypted. Raises CannotDecrypt."""
+    identity = None if row[-1] is None else from_json(open_(row[-1]))
+    step = step_of(*row[:-1], identity=identity)
+    if identity and "hidden" in identity and step.origin and "*" in step.origin:
+        (turn, _, code, _), (digest, branch) = step.origin.split(" ", 3), identity["hidden"]
+        step = step._replace(origin=f"{turn} {digest} {code} {branch}")
+    return readable(step)
 
 
 def _rare(values: Sequence[str | None]) -> str:
@@ -147,8 +216,8 @@ def _stored(found: Sequence[FetchedRow]) -> set[int]:
 
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
-    """The steps that a job has begun, in their order."""
-    return [readable(step_of(*row)) for row in (yield from ask(schema, "journal_of", id=job_id))]
+    """The steps that a job has begun, in their order. Then those of the kind PAST."""
+    return [read_step(row) for row in (yield from ask(schema, "journal_of", id=job_id))]
 
 
 def await_steps(
@@ -165,10 +234,10 @@ def await_steps(
         numbers=numbers(wait.number for wait in waits),
         places=numbers(wait.place for wait in waits),
         kinds=quoted(wait.kind for wait in waits),
-        origins=array(wait.origin for wait in waits),
         signals=array(wait.signal for wait in waits),
         untils=array(None if wait.until is None else wait.until.isoformat() for wait in waits),
         fors_s=numbers(wait.for_s for wait in waits),
+        **_identified(waits),
     )
     return [readable(WaitAnswer(*row)) for row in found[1:]] if found else None
 

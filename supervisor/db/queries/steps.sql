@@ -5,12 +5,13 @@
 select * from {schema}.store_steps(
     %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[],
     %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[],
-    %(origins)s::text[], %(seens)s::integer[], %(agains)s::text[], %(pauses_s)s::float8[])
+    %(origins)s::text[], %(seens)s::integer[], %(agains)s::text[], %(pauses_s)s::float8[],
+    %(identities)s::text[], %(items)s::integer[])
 
 
 -- journal_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
-select name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error
-  from {schema}.journal_of(%(id)s)
+select name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
+  from {schema}.read_journal(%(id)s)
 
 
 -- await_steps: say in which steps a running job waits, and learn which waits are over. See functions/057_steps.sql.
@@ -18,7 +19,8 @@ select name, number, place, kind, state, value, failures, origin, seen, again, t
 -- Returns  no row if the run has lost its job. Otherwise an empty row, and then one for each wait, in their order.
 select ends, value, ago_s, left_s from {schema}.await_steps(
     %(session)s, %(id)s, %(claims)s, %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
-    %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[])
+    %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[],
+    %(identities)s::text[], %(items)s::integer[])
  order by nth
 
 

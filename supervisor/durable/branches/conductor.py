@@ -26,6 +26,7 @@ from collections.abc import Awaitable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from supervisor.db.queries.steps import PAST
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
 from supervisor.durable.branches.progress import Closed, Progress
@@ -35,12 +36,14 @@ from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
 from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Event, Hold, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
+from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.numbered import refuse_under_time_limit
 from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -68,6 +71,9 @@ class Conductor:
     """Whether steps that run are cancelled too when the run is halted."""
     task: asyncio.Task[None] | None = None
     _poked: asyncio.Future[None] | None = None
+    latest: StoredStep | None = None
+    """The step of the latest delivery, until `job.now()` has taken its time."""
+    _keys_class: type[Keys] = Keys
     _warned_at = 0
     _clock = 0  # the `seen` of the latest delivery
 
@@ -77,6 +83,7 @@ class Conductor:
         self.store = store
         self.calls = run.calls = StepCalls()
         self.notes = Notes(run, store)
+        self.keys = self._keys_class(run.job)
         self.running: set[Call] = set()
         self.outliving: set[asyncio.Future[Any]] = set()
         """Functions of cancelled steps that go on in their threads."""
@@ -88,8 +95,25 @@ class Conductor:
         if run.job.token == 1:  # the first claim of a job: there is nothing to read
             self._open([])
 
-    def _open(self, steps: Sequence[StoredStep]) -> None:
-        self.journal = self._journal_of(steps)
+    async def load(self) -> None:
+        """Read the stored steps before the handler asks for one."""
+        try:
+            if not self.loaded:
+                self._open(await self.store.load(self.run))
+        except Exception as error:
+            self.halt(error)
+
+    def _open(self, rows: Sequence[StoredStep]) -> None:
+        steps, past = [one for one in rows if one.kind != PAST], [one for one in rows if one.kind == PAST]
+        journal = self.journal = self._journal_of(steps)
+        journal.kind, journal.begun_by_0_2 = self.run.job.kind, self.keys.by_number
+        if past and past[-1].state == "0.2":
+            if self.keys.were_taken and not self.keys.by_number:  # the job's next run knows it from the start
+                self.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
+            journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
+        if rows:
+            self.keys.learn(steps, past)
+            journal.count = max([journal.count, *(one.place for one in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
 
@@ -426,6 +450,7 @@ class Conductor:
         """Let the receiver of *call* go on with its outcome."""
         call.delivered = True
         if (step := call.step) is not None:
+            self.latest = step
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
@@ -478,6 +503,10 @@ class Conductor:
             if size // WARN_STEPS != self._warned_at // WARN_STEPS:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
-        self.journal.begin(call)
-        if self.journal.has_numbered_left:
+        identity = self.journal.begin(call)
+        if not call.waits:
+            identity["key"] = self.keys.take(call.stored)
+        elif self.store.skips_time and (call.until or call.for_s):
+            identity["due"] = call.until.timestamp() if call.until else self.journal.now() + (call.for_s or 0)
+        if self.journal.has_numbered_left and not self.journal.begun_by_0_2:
             refuse_under_time_limit(call, self.waits.timers)

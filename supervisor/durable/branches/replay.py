@@ -4,9 +4,10 @@
     the step only ordered events, or was cancelled                   it is passed over
     the handler had acted on an error that is about to be retried    it gets the error again
     an older step has to run first                                   that one runs
+    the step names its item, or an earlier one was undone            other items, or the repeated steps, go first
     anything else: the run has left the stored way                   the job stops
 
-Always true: no new step begins here.
+Always true: no other new step begins here.
 
 Elsewhere: a run that has caught up (progress.py).
 """
@@ -73,7 +74,7 @@ class Replay:
         """Try what may lead the handler to *wanted*. None if nothing is left to try."""
         of = self._of
         pending = of.pending
-        if (failed := min(pending.tentative, key=lambda call: call.stored.seen or 0, default=None)) is not None:
+        if (failed := self._acted_on(wanted)) is not None:
             pending.tentative.remove(failed)
             failed.handled, failed.step = True, failed.stored._replace(again=None)
             of.notes.add(failed)
@@ -87,4 +88,31 @@ class Replay:
         if wanted.step.seen == CANCELLED:
             of.journal.pass_over()
             return True
-        return None
+        return await self._go_around(wanted) if wanted.item is not None or wanted.is_out_of_turn else None
+
+    def _acted_on(self, wanted: Entry) -> Call | None:
+        """The first call that is about to be retried, and to whose error *wanted* may have been the answer."""
+        failed = self._of.pending.tentative
+        if wanted.item is not None or wanted.is_out_of_turn:
+            failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
+        if wanted.item is not None:
+            failed = [call for call in failed if call.item is None or str(call.item) == wanted.item]
+        return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+
+    async def _go_around(self, wanted: Entry) -> bool | None:
+        """Let calls go on that need not wait for *wanted*. None if there is none."""
+        of = self._of
+        pending, journal = of.pending, of.journal
+        if (due := journal.next_due(any_=True)) is not None:
+            return await of.hand(due)
+        if journal.match_any(pending.loose):
+            pending.sort_loose(journal)
+            return True
+        if wanted.is_out_of_turn:
+            return await of.progress.act()
+        for call in [one for one in pending.loose if one.item is not None and not journal.lacks_steps_of(one.item)]:
+            of.number(call)
+            pending.loose.remove(call)
+            pending.ready.append(call)
+        under_way = [*pending.ready, *pending.tentative, *of.running, *of.waits.paused, *of.waits.open]
+        return await of.progress.act(new=False) if any(call.item is not None for call in under_way) else None

@@ -61,6 +61,8 @@ class Waits:
             call.due = self._journal.read_at + step.left_s
         if step is not None and step.state in ("waiting", "woken"):
             call.took_s = _SINCE_EARLIER_RUN_S
+        if step is not None and step.state == "failed" and call.kind == "message" and call.until is not None:
+            call.until, step = None, step._replace(identity={**(step.identity or {}), "retried": True})
         if step is not None:
             call.step = step._replace(state="waiting", seen=None, again=None, ends=None)
         if isinstance(call, Timer):
@@ -181,4 +183,4 @@ class Waits:
 
 def _wait(call: Call) -> Wait:
     step = call.stored
-    return Wait(step.name, step.number, step.place, step.kind, step.origin, call.signal, call.until, call.for_s)
+    return Wait(*step[:4], step.origin, call.signal, call.until, call.for_s, step.identity)

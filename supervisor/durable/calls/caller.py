@@ -12,34 +12,32 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine, Sequence
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
-from uuid import UUID, uuid5
 
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running
 from supervisor.durable.calls.missing_await import Unawaited
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
-from supervisor.durable.journal.origin import Origin, digest_of, item_of
+from supervisor.durable.journal.journal import item_text
+from supervisor.durable.journal.keys import Use
+from supervisor.durable.journal.origin import digest_of
 from supervisor.durable.values import stored_errors
 from supervisor.errors import InvalidJob, InvalidStep
+from supervisor.model.items import Item, check_item
 from supervisor.model.payload import check_key
 from supervisor.model.steps import (
     MAX_STEP_NAME_BYTES,
     Waiting,
-    forgotten_uses,
     inside_step,
-    round_of,
-    undone_by,
-    undone_steps,
 )
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
     from supervisor.durable.host import Host
 
-_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
+_COUNTING: Final = threading.Lock()
 _BREATH: Final = 200
 """A run that only reads its steps lets other jobs use the event loop after so many."""
 
@@ -78,7 +76,8 @@ class Caller:
         self.incurable: list[tuple[BaseException, str]] = []
         """Errors that each retry would raise again, and what a person can do about them."""
         self._names: set[str] = set()  # those that are checked
-        self._formers: dict[str, list[str]] = {}
+        self._keys = conductor.keys
+        self._uses: dict[tuple[object, str | None], int] = {}
         self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that has given it
 
     # ---- names and keys
@@ -86,7 +85,7 @@ class Caller:
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
         """Let the steps *name* get what is stored under the names *formerly*."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-        formers = self._formers.setdefault(name, [])
+        formers = self._keys.formers.setdefault(name, [])
         for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
             self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
             if former in (name, TIMER, BRANCH_END):
@@ -95,18 +94,14 @@ class Caller:
                 formers.append(former)
         self._join_family(name)
 
-    def _names_of(self, name: str) -> list[str]:
-        """All names that the step *name* has had, the oldest first."""
-        return [*self._formers.get(name, ()), name]
-
     def _join_family(self, name: str) -> None:
         """Let steps that once had one name take their turns together, as they did then."""
-        names, renames = self._names_of(name), self._tree.renames or {}
+        names, renames = self._keys.names_of(name), self._tree.renames or {}
         users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
         family = users[0]
         counted_apart = name in self._names and renames.get(name, name) != family
         for one, user in zip(names, users, strict=True):
-            if user != name and (counted_apart or self._names_of(user)[0] != names[0]):
+            if user != name and (counted_apart or self._keys.names_of(user)[0] != names[0]):
                 self.refuse(
                     name,
                     f"{one!r} is a name or a former name of step {user!r} too, so it is unknown whose stored step is "
@@ -115,48 +110,31 @@ class Caller:
         renames.update({one: family for one in names if one != family})
         self._tree.renames = renames
 
-    def key(self, name: str | None) -> str:
-        """A key that names a step of this job for ever: the one that runs, or the next one of this name."""
-        inside = inside_step.get()
-        if isinstance(inside, Call) and name in (None, inside.name):
+    def key(self, name: str | None, item: Item | None = None) -> str:
+        """A key that names a step of this job for ever: the one that runs, or the next one of this name and item."""
+        inside, plain = inside_step.get(), self._item(name or "step_key", item)
+        if isinstance(inside, Call) and name in (None, inside.name) and plain in (None, inside.item):
             return self.key_of(inside)
         if name is None:
             self.refuse("step_key", "outside of a step, give the name of the step that comes next")
-        branch = inside.branch if isinstance(inside, Call) else self._branch(name)
-        turn = branch.lineage.uses.get(self._tree.family_of(name), 0) + 1
-        key = self._key(name, branch.lineage.name, turn)
-        branch.keys = {**(branch.keys or {}), name: key}
+        branch, family = inside.branch if isinstance(inside, Call) else self._branch(name), self._tree.family_of(name)
+        number, turn = self._uses.get((family, item_text(plain)), 0) + 1, branch.lineage.uses.get(family, 0) + 1
+        key = self._keys.ahead(Use(name, number, plain, branch.lineage.name, turn))
+        branch.keys = {**(branch.keys or {}), name if plain is None else f"{name}\0{plain}": key}
         return key
 
     def key_of(self, call: Call) -> str:
         """The key of *call*, which has its stored step."""
-        step = call.stored
-        if step.origin is None:
-            return self._key(call.name, "", step.number)
-        origin = Origin.read(step.origin)
-        for name in self._names_of(call.name) if self._undone else ():
-            # A pool may hand out its items anew. A forgotten one takes its key along, and no other one gets that key.
-            uses, item = forgotten_uses(self._undone, name), item_of(origin.digest)
-            if item in uses and self.conductor.journal.is_first_for_item(call, item):
-                turn, _, branch = uses[item].partition(" ")
-                return self._key(call.name, branch, int(turn))
-            if f"{origin.turn} {origin.branch}" in uses.values():
-                return self._key(call.name, origin.branch, origin.turn, f"for {item} ")
-        return self._key(call.name, origin.branch, origin.turn)
+        return self._keys.of(call.stored, call.name)
 
-    def _key(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        job = self.run.job
-        round_ = round_of(job.headers)
-        where = f"round {round_}{branch} " if round_ or branch else ""
-        names = self._names_of(name)  # a call that was lost may have used the key of the oldest one
-        undone = [undone_by(self._undone, one, branch, turn) for one in names]
-        if follow_ups := [str(one) for one in undone if one is not None]:
-            where += f"undone by {' '.join(follow_ups)} "
-        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+    def _item(self, name: str, item: Item | None) -> int | str | None:
+        return None if item is None else cast("int | str", self._checked(name, check_item, item))
 
-    @cached_property
-    def _undone(self) -> dict[str, Any]:
-        return undone_steps(self.run.job.headers)
+    def _count(self, name: object, item: int | str | None) -> int:
+        """Count a use of *name* for *item* in any branch, and return which one it is."""
+        with _COUNTING:
+            use = self._uses[name, item_text(item)] = self._uses.get((name, item_text(item)), 0) + 1
+        return use
 
     # ---- outcomes
 
@@ -179,7 +157,9 @@ class Caller:
 
     # ---- calls
 
-    def new_call(self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None) -> Call:
+    def new_call(
+        self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None, item: Item | None = None
+    ) -> Call:
         """Check and count a call of the present branch."""
         if type(name) is not str or name not in self._names:
             self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
@@ -191,12 +171,15 @@ class Caller:
         self._check_place(name)
         if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
             self.refuse(missing.step, missing.reason)
-        return self._call_of(self._branch(name), name, kind, args, function)
+        return self._call_of(self._branch(name), name, kind, args, function, self._item(name, item))
 
-    def _call_of(self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any) -> Call:
+    def _call_of(
+        self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
+    ) -> Call:
         branch.becomes_durable()
-        key = branch.keys.pop(name, None) if branch.keys else None
+        key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
         call = Call(branch, name, kind)
+        call.item, call.use = item, self._count(call.family, item)
         if args or function is not None:
             call.digest, call.key = self._digest(args, function, key), key
         return call

@@ -13,20 +13,22 @@ Elsewhere: when a call may go on (branches/conductor.py); transactions (transact
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.client.inheriting import with_inherited
 from supervisor.durable.calls import gather, undo
-from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.chance import NOW, Chance
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
-from supervisor.durable.journal.origin import digest_of_jobs
+from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
 from supervisor.durable.values.forms import ANYTHING, form_of
 from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
+from supervisor.model.items import Item
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
 from supervisor.model.new_job import MAX_TRIES, NewJob
 from supervisor.model.options import MAX_TIMEOUT_S
@@ -49,7 +51,7 @@ if TYPE_CHECKING:
 _LOOK_S: Final = 0.002
 
 
-class WorkerSteps(Caller):
+class WorkerSteps(Chance):
     """The steps of one run."""
 
     # ---- what a handler calls
@@ -64,6 +66,7 @@ class WorkerSteps(Caller):
         backoff: Backoff | BackoffFunction | None,
         find_after: Seconds,
         timeout: Seconds | None,
+        item: Item | None = None,
         *,
         kind: str = "step",
     ) -> Any:
@@ -77,7 +80,7 @@ class WorkerSteps(Caller):
         except Unstorable as error:
             self.refuse(name, str(error))
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
-        call = self.new_call(name, kind, args, function)
+        call = self.new_call(name, kind, args, function, item)
         is_followed = self.run.handler is not None and self.run.handler.when_dead is not None
         call.announced = find is not None or (is_followed and kind == "step")
         if find is not None:
@@ -89,57 +92,67 @@ class WorkerSteps(Caller):
         """Take back a step of the job that this one follows."""
         return undo.undo(self, finished, as_step)
 
-    def transaction(self, name: str, timeout: Seconds | None = None) -> StepTransaction:
+    def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
         """Refuse a block: only a guess could tell what a later run misses by skipping it."""
         self.refuse(
             name, f"in a strict handler a transaction is a function: job.step_transaction({name!r}, function, *args)"
         )
 
-    def sleep(self, name: str, duration: Seconds) -> Any:
+    def sleep(self, name: str, duration: Seconds, item: Item | None = None) -> Any:
         """Go on after *duration*."""
         for_s = self._checked(name, check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
-        call = self.new_call(name, "sleep")
+        call = self.new_call(name, "sleep", item=item)
         call.for_s = for_s
         return self._drive(call, self._wait(call))
 
-    def sleep_until(self, name: str, when: datetime) -> Any:
+    def sleep_until(self, name: str, when: datetime, item: Item | None = None) -> Any:
         """Go on at *when*."""
         offset = getattr(when, "utcoffset", None)
         if offset is None or offset() is None:
             self.refuse(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
-        call = self.new_call(name, "sleep")
+        call = self.new_call(name, "sleep", item=item)
         call.until = when
         return self._drive(call, self._wait(call))
 
-    def wait_for(self, signal: str, timeout: Seconds | None) -> Any:
+    def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
         """Go on when *signal* was sent, and give its value."""
-        [call] = self._signals([signal], timeout)
+        [call] = self._signals([signal], timeout, item)
         return self._drive(call, self._wait(call))
 
-    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None) -> Any:
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
         """Go on when one of *signals* was sent, and give its name and value."""
         names = [] if isinstance(signals, str | bytes) else list(signals)
         if not 0 < len(names) <= MAX_SIGNALS:
             self.refuse("wait_for_first", f"give a list of 1 to {MAX_SIGNALS} names of signals")
-        calls = self._signals(names, timeout)
+        calls = self._signals(names, timeout, item)
         return self._drive(calls[0], self._first(calls))
 
-    def _signals(self, names: list[str], timeout: Seconds | None) -> list[Call]:
+    def _signals(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
         for_s = None if timeout is None else self._checked(names[0], check_seconds, "timeout", timeout, MAX_DELAY_S)
-        calls = [self.new_call(name, "signal") for name in names]
+        calls = [self.new_call(name, "signal", item=item) for name in names]
         for call in calls:
             call.signal, call.rivals = call.name, calls
         calls[0].for_s = for_s
         return calls
 
-    def receive(self, topic: str, timeout: Seconds | None) -> Any:
+    def receive(self, topic: str, timeout: Seconds | None, item: Item | None = None) -> Any:
         """Take the next message of *topic*, and give its value."""
-        call = self.new_call(topic, "message")
+        call = self.new_call(topic, "message", item=item)
         if timeout is not None:
             call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
         return self._drive(call, self._wait(call))
 
-    def gather(self, name: str, jobs: Sequence[NewJob]) -> Any:
+    def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
+        """Take messages of *topic* until *condition* holds for their values, and give these."""
+        if not callable(condition) or inspect.iscoroutinefunction(condition):
+            self.refuse(topic, "its condition must be a plain function that takes the list of messages")
+        for_s = (
+            None if timeout is None else self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
+        )
+        start = self.new_call(NOW, "branch", item=item)
+        return self._drive(start, self._until(start, topic, condition, for_s))
+
+    def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
         """Run *jobs* and give their results."""
         jobs = list(jobs)
         try:
@@ -147,9 +160,9 @@ class WorkerSteps(Caller):
         except InvalidStep as error:
             self.refuse(name, error.reason)
         jobs = list(self._checked(name, with_inherited, jobs, self.run.job.headers))
-        call = self.new_call(name, "jobs")
-        call.digest = digest_of_jobs(self.run.job.id, [f"{job.kind} {job.payload_json}" for job in jobs])
-        call.jobs = jobs
+        call = self.new_call(name, "jobs", item=item)
+        texts = [f"{job.kind} {job.payload_json}" for job in jobs]
+        call.digest, call.jobs, call.job_digests = digest_of_jobs(self.run.job.id, texts), jobs, [*map(hash_of, texts)]
         return self._drive(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
@@ -216,6 +229,23 @@ class WorkerSteps(Caller):
         yield from self.ask(call)
         return self._outcome(call)
 
+    def _until(
+        self, start: Call, topic: str, condition: Callable[[list[Any]], object], for_s: float | None
+    ) -> Procedure:
+        deadline = None if for_s is None else (yield from self._time(start)) + timedelta(seconds=for_s)
+        received: list[Any] = []
+        while not condition(received[:]):
+            call = self.new_call(topic, "message", item=start.item)
+            call.receiver, call.until, call.for_s = start.receiver, deadline, for_s
+            try:
+                received.append((yield from self._wait(call)))
+            except MessageTimeout as late:
+                late.received = received
+                raise
+            if for_s is not None and "retried" in (known := call.stored.identity or {}):
+                deadline = datetime.fromtimestamp(known["at"] + for_s, UTC)
+        return received
+
     def _first(self, calls: list[Call]) -> Procedure:
         for call in calls:
             call.receiver = calls[0].receiver
@@ -237,7 +267,9 @@ class WorkerSteps(Caller):
         except Exception as error:
             yield self.conductor.stop_at(call, error)
         try:
-            return gather.value(run, call.label, step.state, text, self.host.handlers)
+            results = gather.value(run, call.label, step.state, text, self.host.handlers)
+            places = places_in((step.identity or {}).get("jobs", ()), call.job_digests)
+            return results if places is None else [results[place] for place in places]
         except InvalidStep as error:
             yield self.conductor.stop_at(call, error)
         except Exception as error:

@@ -1,10 +1,10 @@
 """`job.undo`: a step of a follow-up that takes back a step of the job that has ended.
 
-    the function runs, as a step --> a transaction of the follow-up lets the other job forget its step
+    the function runs, as a step --> a transaction of the follow-up marks the other job's step as undone
 
 Always true: the other job does not run in between. If it is retried, it waits until its follow-up is done.
 
-Elsewhere: what is forgotten (`step_undone` in db/schema/functions/062_follow_ups.sql).
+Elsewhere: what a retry repeats (db/schema/functions/062_follow_ups_undo.sql).
 """
 
 from __future__ import annotations

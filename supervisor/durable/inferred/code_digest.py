@@ -1,7 +1,8 @@
 """Whether the code of a handler is the same as when a step was stored.
 
-A digest has two halves: of the functions as they are loaded, and of the files of the handler's module and of the
-application's modules that it imports. A stored digest may lack the second half.
+A digest has three parts: of the functions as they are loaded; of the files of the handler's module and of the
+application's modules that it imports; and of the statements in these files. The last one ignores comments, docstrings
+and layout. Release 0.3.0 stores and reads only the first two.
 
 Elsewhere: what a run may do after a change (journal/journal.py, stuck.py).
 """
@@ -17,18 +18,16 @@ from importlib.machinery import PathFinder
 from importlib.util import resolve_name
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any
 
 from supervisor.durable.inferred.libraries import is_library
-from supervisor.durable.journal.origin import hash_of, text_of
-
-SKIPPING: Final = "+"
-"""Follows the digest in the steps of a run that has passed over a stored step."""
+from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of, text_of
 
 
 def is_same_code(stored: str, code: str) -> bool:
     """Whether a step with the digest *stored* is of the present *code*."""
-    return code.startswith(stored.removesuffix(SKIPPING))
+    stored = stored.removesuffix(OUT_OF_TURN)
+    return code.startswith(stored) or stored[12:] == code[12:18]
 
 
 @lru_cache(1024)
@@ -50,7 +49,22 @@ def code_of(handler: Callable[..., Any]) -> str:
     files = [(name, _file_of(name)) for name in sorted(names)]
     sources = [_source(path) for name, path in files if not is_library({"__name__": name, "__file__": path}, package)]
     functions = "".join(map(_code_text, codes if own is None else [own, *codes]))
-    return hash_of(functions)[:6] + hash_of(b"".join(sources).decode("latin-1"))[:6]
+    has_source = home is not None and bool(_source(_file_of(home.__name__)))
+    statements = f"{getattr(own, 'co_qualname', '')} {'' if has_source else functions} {[*map(_statements, sources)]}"
+    return "".join(hash_of(text)[:6] for text in (functions, b"".join(sources).decode("latin-1"), statements))
+
+
+@lru_cache(256)
+def _statements(source: bytes) -> str:
+    """A digest of what *source* does."""
+    try:
+        tree = ast.parse(source)
+    except (SyntaxError, ValueError):  # the file is being edited, and is not what was loaded
+        return hash_of(source.decode("latin-1"))
+    for node in ast.walk(tree):
+        if isinstance(body := getattr(node, "body", None), list):
+            body[:] = [one for one in body if not (isinstance(one, ast.Expr) and isinstance(one.value, ast.Constant))]
+    return hash_of(ast.dump(tree))
 
 
 def _codes_in(holder: Any, module: str, depth: int = 0) -> Iterator[CodeType]:

@@ -16,6 +16,7 @@ from supervisor.durable.inferred.busy_branches import InferredRest
 from supervisor.durable.inferred.code_digest import code_of
 from supervisor.durable.inferred.holds import AtLimit, AtLock, Queue
 from supervisor.durable.inferred.matching import InferredJournal
+from supervisor.durable.inferred.pool_keys import PoolKeys
 from supervisor.durable.inferred.stuck import Stuck
 from supervisor.durable.journal.call import BranchEnd, Call, Hold, Timer
 
@@ -30,15 +31,16 @@ class InferredConductor(Conductor):
 
     tree: WatchedTree
     journal: InferredJournal
+    _keys_class = PoolKeys
     _recipient: Branch | None = None  # who has got the latest delivery, if that was a message
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
         assert self.run.handler is not None
         return InferredJournal(self.tree, steps, code_of(self.run.handler.fn))
 
-    def _open(self, steps: Sequence[StoredStep]) -> None:
-        super()._open(steps)
-        for moment in () if steps or self.tree.early is None else self.tree.early.moments:
+    def _open(self, rows: Sequence[StoredStep]) -> None:
+        super()._open(rows)
+        for moment in () if self.calls.replayed or self.tree.early is None else self.tree.early.moments:
             calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
             followers = [*map(BranchEnd, moment.followers)]
             self.journal.see_at_once(calls, followers)

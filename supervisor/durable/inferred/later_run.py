@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from supervisor.db.queries.steps import PAST
 from supervisor.durable.host import Store, finish_on
 from supervisor.runtime.log import get_logger
 
@@ -66,5 +67,5 @@ class EarlierRuns:
         except Exception as error:  # if the handler has steps, the first one reads them again, and fails alike
             log.warning("steps.unread", reason=repr(error), did="goes on as if the job had no steps")
             return
-        if steps and not self._tree.over:
+        if any(step.kind != PAST for step in steps) and not self._tree.over:
             self._resume()

@@ -8,26 +8,31 @@ Elsewhere: all that needs no guess (journal/journal.py); a run that is stuck (st
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
 from itertools import pairwise
+from typing import Final
 
-from supervisor.db.queries.steps import StoredStep
+from supervisor import compatibility
+from supervisor.db.queries.steps import Identity, StoredStep
 from supervisor.durable.branches.tree import Tree, lineages_of, upwards
 from supervisor.durable.inferred.branch_states import BranchStates
-from supervisor.durable.inferred.code_digest import SKIPPING, is_same_code
+from supervisor.durable.inferred.code_digest import is_same_code
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
+    OUT_OF_TURN,
     Origin,
-    are_other_places,
     is_blank,
     is_partial,
     likeness,
     tell_apart,
 )
+
+_ORDINALS: Final = re.compile(r"#\d+")
 
 
 class InferredJournal(Journal):
@@ -43,25 +48,30 @@ class InferredJournal(Journal):
     @property
     def skips(self) -> bool:
         """Whether this run goes on without a stored step."""
-        return self._code.endswith(SKIPPING)
+        return self._code.endswith(OUT_OF_TURN)
 
     def skip(self) -> None:
         """Go on without a stored step, and say so in all that are added."""
-        self._code += SKIPPING
+        self._code += OUT_OF_TURN
 
     def _fits(self, call: Call, entry: Entry) -> bool:
         return entry.origin.digest == call.digest or call.name == TIMER
+
+    def _take_item(self, call: Call, entry: Entry) -> bool:
+        if _ORDINALS.sub("", call.lineage.name) == _ORDINALS.sub("", entry.origin.branch):
+            self._exchange(call, entry.origin, [call])  # its calls without an item go with it
+        return self._take(call, entry)
 
     def _rename(self, renames: dict[str, str]) -> None:
         super()._rename(renames)
         for cached in ("_by_arguments", "_users"):
             vars(self).pop(cached, None)
 
-    def begin(self, call: Call) -> None:
+    def begin(self, call: Call) -> Identity:
         """Make *call* a new step. Raises Unsure."""
-        if (call.family, call.digest) in self._displaced:
+        if call.item is None and (call.family, call.digest) in self._displaced:
             raise _reordered(StoredStep(call.name, 1, 0, call.kind, "begun", None, 0))
-        super().begin(call)
+        return super().begin(call)
 
     def check_timer(self, timer: Call, dropped: list[Call]) -> None:
         """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
@@ -98,11 +108,13 @@ class InferredJournal(Journal):
         if best is None:
             return False
         if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
+            if best is own and (self.begun_by_0_2 or compatibility.keeps("changed_arguments", self.kind)):
+                return self._take(best, entry)
             raise Unsure(
                 entry.step,
                 "several branches use this name, and one of them now passes other arguments than before, so it is "
                 "unknown which stored step is whose. Make what changes, such as a time or a random value, inside of a "
-                "step; or give each branch a name of its own",
+                "step; or say which item it is for, with `item=`",
             )
         if best is not own:
             self._exchange(best, origin, loose)
@@ -121,7 +133,7 @@ class InferredJournal(Journal):
         above = [branch for branch in upwards(holder) if branch.parent is not None]
         used = {name for branch in above for name in branch.lineage.uses}
         alike = [one for one in self._in_line() if one.is_action and one.family in used and not _tells(one.digest)]
-        alike = [one for one in alike if one.branch not in upwards(holder)]
+        alike = [one for one in alike if one.item is None and one.branch not in upwards(holder)]
         named, own = _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
             functions = {branch.function_names for branch in above}
@@ -159,7 +171,7 @@ class InferredJournal(Journal):
     def match_any(self, loose: list[Call]) -> bool:
         """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
         for call in loose:
-            own = self._by_origin.get((call.lineage.name, call.family, call.turn))
+            own = self.entry_of(call)
             for entry in (
                 [own]
                 if own is not None and own.open
@@ -193,12 +205,6 @@ class InferredJournal(Journal):
     def _displace(self, call: Call, entry: Entry) -> bool:
         if call.waits and is_blank(call.digest):  # in any order, they have no effect
             return self._take(call, entry)
-        if call.kind == entry.step.kind == "jobs" and are_other_places(call.digest, entry.origin.digest):
-            raise Unsure(
-                entry.step,
-                "it now has its jobs in another order, or another number of them, so their results would go to the "
-                "wrong places. Sort a set, and read a list that may change inside of a step",
-            )
         if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
             raise Unsure(
                 entry.step,
@@ -248,7 +254,7 @@ class InferredJournal(Journal):
         if an earlier run has gone on without a step, whatever has come of that since.
         """
         codes = {one.origin.code for one in self._entries}
-        if any(code.endswith(SKIPPING) or not is_same_code(code, self._code) for code in codes):
+        if any(code.endswith(OUT_OF_TURN) or not is_same_code(code, self._code) for code in codes):
             return False
         steps = [one.step for one in self._entries]
         if any(one.origin.branch or one.step.state == "failed" or one.step.seen == CANCELLED for one in self._entries):
@@ -259,6 +265,7 @@ class InferredJournal(Journal):
 def _named(loose: list[Call], entry: Entry) -> tuple[list[Call], Call | None]:
     """The *loose* calls with the name of *entry*, and the one of them that has its branch and turn too."""
     named = [call for call in loose if call.family == entry.name and call.step is None]
+    named = [call for call in named if call.item is None or entry.item is None]
     place = entry.origin.branch, entry.origin.turn
     return named, next((one for one in named if (one.lineage.name, one.turn) == place), None)
 

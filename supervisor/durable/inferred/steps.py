@@ -17,6 +17,7 @@ from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.watch import MessageTask
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.durable.journal.origin import digest_of
+from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.options import MAX_TIMEOUT_S
 
@@ -29,21 +30,23 @@ class InferredSteps(WorkerSteps):
         self._strangers: dict[object, Branch] = {}
         self._in_background: list[tuple[Call, MessageTask]] = []  # messages for tasks that nothing waited for
 
-    def transaction(self, name: str, timeout: Seconds | None = None) -> TransactionBlock:
+    def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> TransactionBlock:
         """A block whose writes commit together with the step."""
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
-        return TransactionBlock(self, self.new_call(name, "transaction"), limit_s)
+        return TransactionBlock(self, self.new_call(name, "transaction", item=item), limit_s)
 
     def series(self, *, for_parent: bool) -> WorkerSeries:
         """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""
         return WorkerSeries(self, self._branch("agent"), for_parent=for_parent)
 
-    def _call_of(self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any) -> Call:
+    def _call_of(
+        self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
+    ) -> Call:
         series = asking.get()
-        call = super()._call_of(branch if series is None else series.branch, name, kind, args, function)
+        call = super()._call_of(branch if series is None else series.branch, name, kind, args, function, item)
         if series is not None:
             series.adopt(call, branch)
-        elif not args and function is None and kind != "jobs":
+        elif not args and function is None and kind not in ("jobs", "branch"):
             call.digest = digest_of_item(self.run.job.id, self._tree.package)
         return call
 

@@ -68,7 +68,11 @@ class Stuck(Replay):
             journal.pass_over()
             return True
         states = BranchStates(of.tree)
-        queued, holder = states.queued(wanted.origin.branch), states.leading_to(wanted.origin.branch)
+        # What a branch waits for at a queue may be the handler's answer to an error.
+        failed = self._acted_on(wanted)
+        answers = failed is not None and (failed.stored.seen or 0) < wanted.step.place
+        queued = states.queued(wanted.origin.branch, for_items=not answers)
+        holder = states.leading_to(wanted.origin.branch)
         journal.out_of_turn = journal.out_of_turn or (holder is not None and states.at_plain_lock(holder))
         if not queued:
             if (acted := await self._explain(wanted)) is not None:
@@ -93,6 +97,12 @@ class Stuck(Replay):
 
     def _skip(self, wanted: Entry) -> None:
         """Go on without *wanted*, if the handler may do so. Raises Unsure."""
+        failed = {(call.lineage, call.family): call for call in self._of.failed if call.kind == "step"}
+        for call in self._of.pending.loose:
+            last = failed.get((call.lineage, call.family))
+            repeats = last is not None and (last.turn + 1, last.digest) == (call.turn, call.digest)
+            if repeats and wanted.origin.branch == call.lineage.name and not self._journal.must_repeat:
+                raise Unsure(wanted.step, f"{self._missed()}, which had failed, and which the handler had given up")
         if not self._journal.skips:
             self._journal.skip()
             reason = self._missed()

@@ -121,7 +121,7 @@ class TransactionBlock(Unwatched):
     def _next(self) -> Call:
         """The call for the block that begins. Each use of this object is a step of its own."""
         if self._used:
-            self._call = self._steps.new_call(self._call.name, "transaction")
+            self._call = self._steps.new_call(self._call.name, "transaction", item=self._call.item)
         self._used = True
         return self._call
 
@@ -161,7 +161,7 @@ class TransactionBlock(Unwatched):
         return isinstance(error, AlreadyCommitted)
 
     def _refuse_change(self, name: str) -> None:
-        if compatibility.keeps("skipped_block", self._steps.run.job.kind):
+        if self._steps.conductor.journal.begun_by_0_2 or compatibility.keeps("skipped_block", self._steps.run.job.kind):
             return
         if name == JUMP:
             reason = (

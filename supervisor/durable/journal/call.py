@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from supervisor.db.queries.steps import StoredStep, step_of
-from supervisor.db.schema.constants import TIMER_STEP
+from supervisor.db.schema.constants import BRANCH_END_STEP, TIMER_STEP
 from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 TIMER: Final = TIMER_STEP
 """The name under which time limits are stored."""
-BRANCH_END: Final = "end of a branch"
+BRANCH_END: Final = BRANCH_END_STEP
 CANCELLED: Final = 0
 """The `seen` of a step that the handler has cancelled."""
 
@@ -59,6 +59,10 @@ class Call:
     took_s = 0.0
     """For how long earlier runs had to wait for its outcome."""
     coroutine_id = 0
+    item: int | str | None = None
+    """What it is for, if the handler has said so."""
+    use = 0
+    """Which use of its name for that item it is, in all branches together."""
     in_series = False
     """Whether a library has made it for `branch` (inferred/series.py)."""
 
@@ -92,6 +96,8 @@ class Call:
     for_s: float | None = None
     signal: str | None = None
     jobs: Sequence[NewJob] | None = None
+    job_digests: Sequence[str] = ()
+    """Of its jobs, in the handler's order. `jobs` has the order in which they are stored."""
     rivals: Sequence[Call] = ()
     """The waits of which only the first to end counts, this one included."""
 
@@ -123,7 +129,7 @@ class Call:
         """Note what has come of it, or of a try of it."""
         step = self.stored
         seen = None if self.cancelled_at is None else step.seen
-        self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen)
+        self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen, identity=step.identity)
         self.ran_s, self.error_text = ran_s, error_text
 
     def take_up(self, read_at: float) -> float:
@@ -140,7 +146,8 @@ class Call:
             elif step.state == "begun":  # its process has died, or it was cancelled
                 seconds = self.find_after or 0.0
         self.taken_up = True
-        self.step, self.pause_s = step_of(*step[:4], "begun", None, step.failures, step.origin), None
+        self.step = step_of(*step[:4], "begun", None, step.failures, step.origin, identity=step.identity)
+        self.pause_s = None
         return seconds
 
     @property

@@ -17,33 +17,48 @@ from __future__ import annotations
 import heapq
 import time
 from collections.abc import Iterator, Sequence
-from functools import cached_property
 
-from supervisor.db.queries.steps import StoredStep, step_of
+from supervisor import compatibility
+from supervisor.db.queries.steps import Identity, StoredStep, step_of
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.numbered import NumberedSteps
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
+    OUT_OF_TURN,
     Origin,
-    item_of,
+    are_other_places,
+    are_same_jobs,
+    places_in,
 )
+from supervisor.model.new_job import NewJob
+
+
+def item_text(item: int | str | None) -> str | None:
+    """What items are compared by. An id is the same as a number and as a text."""
+    return None if item is None else str(item)
 
 
 class Entry:
     """A stored step that has an origin."""
 
-    __slots__ = ("name", "open", "origin", "passed", "step")
+    __slots__ = ("item", "name", "open", "origin", "passed", "step")
 
     def __init__(self, step: StoredStep, origin: Origin) -> None:
         self.step = step
         self.name = step.name
         """The family of the calls that may take it (`Tree.family_of`)."""
         self.origin = origin
+        self.item = item_text(None if step.identity is None else step.identity.get("item"))
         self.open = True
         """Whether no call has taken it."""
         self.passed = False
         """Whether this run did not come to it in its turn."""
+
+    @property
+    def is_out_of_turn(self) -> bool:
+        """Whether new steps may come before it, because an earlier one was undone or passed over."""
+        return self.origin.code.endswith(OUT_OF_TURN)
 
     @property
     def had_effect(self) -> bool:
@@ -60,6 +75,11 @@ class Journal:
         code: Names the handler's code in the steps that this run adds.
     """
 
+    begun_by_0_2 = False
+    """Whether the job goes on as in that release, also where a later one would stop it."""
+    kind: str | None = None
+    """That of the job."""
+
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
         self._tree = tree
         self._code = code
@@ -75,6 +95,13 @@ class Journal:
             Entry(step, Origin.read(step.origin or "")) for step in steps if step.origin not in (None, FORGOTTEN)
         ]
         self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
+        self._by_item = self._index_items()
+        known = [step.identity for step in steps if step.identity]
+        self._item_numbers = {str(one["item"]): one["item_number"] for one in known if "item" in one}
+        self._in_clear = any(one.step.identity is None for one in self._entries)
+        self._time = max((one.get("at", 0.0) for one in known), default=0.0)
+        self.read_upto = self.count
+        """The last event of earlier runs."""
         self.taken: set[tuple[str, int]] = set()
         """The names and numbers of the stored steps that calls have got."""
         self.former_name: str | None = None
@@ -90,11 +117,33 @@ class Journal:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
-        entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
-        if self._numbered is not None and self._numbered.count(call) and entry is None:
-            numbered = self._numbered.claim(call)
+        entry = self.entry_of(call)
+        if entry is not None and entry.item is not None and call.item is not None:
+            return entry.open and self._take_item(call, entry)
+        if self._numbered is not None and entry is None and self._numbered.count(call):
+            numbered = self._numbered.claim(call, as_then=self.begun_by_0_2)
             return numbered is not None and self._give(call, numbered)
-        return entry is not None and entry.open and self._fits(call, entry) and self._take(call, entry)
+        if entry is None or not entry.open:
+            return False
+        same_jobs = call.kind == "jobs" and are_same_jobs(call.digest, entry.origin.digest)
+        return (same_jobs or self._fits(call, entry)) and self._take(call, entry)
+
+    def entry_of(self, call: Call) -> Entry | None:
+        """The stored step with the name and the item of *call*. Where either has no item, branch and turn count."""
+        if call.item is not None and (entry := self._by_item.get((call.family, str(call.item), call.use))):
+            return entry
+        entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
+        return entry if entry is None or entry.item is None or call.item is None else None
+
+    def _index_items(self) -> dict[tuple[str, str, int], Entry]:
+        return {
+            (one.name, one.item, one.step.identity["use"]): one
+            for one in self._entries
+            if one.item is not None and one.step.identity
+        }
+
+    def _take_item(self, call: Call, entry: Entry) -> bool:
+        return self._take(call, entry)
 
     def _fits(self, call: Call, entry: Entry) -> bool:
         """Whether *call* is that of *entry*, whose branch, name and turn it has. Raises Unsure."""
@@ -126,7 +175,7 @@ class Journal:
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
-        vars(self).pop("_first_places", None)
+        self._by_item = self._index_items()
         if self._numbered is not None:
             self._numbered.rename(renames)
 
@@ -135,18 +184,25 @@ class Journal:
         """Whether release 0.2.0 has stored steps that this run has not come to."""
         return self._numbered is not None and self._numbered.has_left
 
-    def is_first_for_item(self, call: Call, item: str) -> bool:
-        """Whether no other step of the family of *call* was for *item* before it."""
-        return self._first_places.setdefault((call.family, item), call.stored.place) == call.stored.place
-
-    @cached_property
-    def _first_places(self) -> dict[tuple[str, str], int]:
-        return {(one.name, item_of(one.origin.digest)): one.step.place for one in reversed(self._entries)}
-
     def _take(self, call: Call, entry: Entry) -> bool:
+        if call.jobs is not None and entry.step.kind == "jobs":
+            self._order_jobs(call, call.jobs, entry)
         entry.open = False
         late = entry.passed and call.kind == "branch"  # as after a retry of its last step: it gets a new place
         return self._give(call, entry.step._replace(seen=None) if late else entry.step)
+
+    def _order_jobs(self, call: Call, jobs: Sequence[NewJob], entry: Entry) -> None:
+        """Put the *jobs* of a gather into the order in which they are stored. Raises Unsure."""
+        if places := places_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
+            call.jobs = [jobs[place] for place in places]
+        elif are_other_places(call.digest, entry.origin.digest) and not (
+            self.begun_by_0_2 or compatibility.keeps("changed_gather", self.kind)
+        ):
+            raise Unsure(
+                entry.step,
+                "it now has another number of jobs, or release 0.3.0 has stored them in another order, so their "
+                "results would go to the wrong places. Read a list that may change inside of a step",
+            )
 
     def _give(self, call: Call, step: StoredStep) -> bool:
         if step.kind != call.kind:
@@ -161,8 +217,8 @@ class Journal:
             call.branch.last_place = max(call.branch.last_place, step.place)
         return True
 
-    def begin(self, call: Call) -> None:
-        """Make *call* a new step. Raises Unsure."""
+    def begin(self, call: Call) -> Identity:
+        """Make *call* a new step, and return its identity. Raises Unsure."""
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
@@ -174,7 +230,19 @@ class Journal:
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
-        call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin)
+        identity: Identity = {"in_clear": True} if self._in_clear else {}
+        if call.item is not None:
+            item_number = self._item_numbers.setdefault(str(call.item), self.count)
+            identity |= {"item": call.item, "use": call.use, "item_number": item_number}
+        if call.job_digests:
+            identity["jobs"] = list(call.job_digests)
+        call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, identity=identity)
+        return identity
+
+    def now(self) -> float:
+        """The time, in seconds since 1970. It never goes back, whichever machine has run the job before."""
+        self._time = max(self._time, round(time.time(), 6))
+        return self._time
 
     # ---- whose turn it is
 
@@ -196,6 +264,11 @@ class Journal:
         left = (one for one in self.to_come() if one.had_effect)
         return next((one.step for one in left if one.step.seen != CANCELLED), None)
 
+    def lacks_steps_of(self, item: int | str) -> bool:
+        """Whether this run is still to ask for a step of *item*."""
+        text = str(item)
+        return text in self._item_numbers and any(one.item == text and one.had_effect for one in self.to_come())
+
     def pass_over(self) -> None:
         """Wait no longer for `wanted`. A call may still take it."""
         self._entries[self._first].passed = True
@@ -212,7 +285,11 @@ class Journal:
         again = None if step.again == "next" else step.again
         if call.kind == "branch":
             step = step._replace(place=self.next_count())
-        call.step = step_of(*step[:8], self.next_count(), again)
+        if (identity := step.identity) is not None and (call.is_action or "at" not in identity):
+            if "due" in identity and (call.kind == "sleep" or step.state == "failed"):
+                self._time = max(self._time, identity["due"])
+            identity = identity | {"at": self.now()}
+        call.step = step_of(*step[:8], self.next_count(), again, identity=identity)
 
     def _happened(self, call: Call) -> StoredStep:
         """Make a new step of the end of a branch, or of a time limit that has fired."""

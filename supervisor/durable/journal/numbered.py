@@ -1,7 +1,7 @@
 """Steps that release 0.2.0 has stored. They have no origin: the uses of a name are numbered as they were reached.
 
-Always true: such a step is given to the call with its number only if that order cannot have changed, or if it makes no
-difference. Otherwise the job stops.
+Always true: such a step is given to the call with its number as that release would give it. Release 0.3.0 stops a job
+where this order may have changed. That still holds for a job that was enqueued after 0.3.0 had migrated the database.
 
 Elsewhere: all other steps (journal/journal.py).
 """
@@ -42,22 +42,24 @@ class NumberedSteps:
                 self._by_name[name] = self._by_name.pop(former)
 
     def count(self, call: Call) -> bool:
-        """Give *call* its number, also if it has a step with an origin. False if it needs none, or has one already."""
+        """Give *call*, which has no step with an origin, its number. False if it needs none, or has one already."""
         if call.family not in self._by_name or call in self._numbers:
             return False
         users = self._users[call.family]
         users.add(call.branch)
         self._uses[call.family] += 1
-        self._numbers[call] = call.turn if len(users) == 1 else self._uses[call.family]
+        while (call.name, use := self._uses[call.family]) in self._taken and use not in self._by_name[call.family]:
+            self._uses[call.family] += 1  # a step with an origin has it
+        self._numbers[call] = call.turn if users == {self._tree.root} else use
         return True
 
-    def claim(self, call: Call) -> StoredStep | None:
-        """The step that has the number of *call*; None if there is none. Raises Unsure."""
+    def claim(self, call: Call, *, as_then: bool) -> StoredStep | None:
+        """The step that has the number of *call*; None if there is none. Raises Unsure, unless *as_then*."""
         steps, users, number = self._by_name[call.family], self._users[call.family], self._numbers[call]
         step = steps.get(number)
         if step is not None:
             self._left.discard((step.name, number))
-        if len(users) > 1 and not call.waits and self._races(call):
+        if not as_then and len(users) > 1 and not call.waits and self._races(call):
             done = [one.value for one in steps.values() if one.state == "done"]
             if step is None or step.state != "done" or len(set(done)) > 1:
                 raise Unsure(
@@ -66,7 +68,7 @@ class NumberedSteps:
                 )
         if any((one.own or one.pool) and not one.serves for one in list(self._tree.others)):
             return step
-        if step is None and call.kind == "transaction" and number < max(steps):
+        if not as_then and step is None and call.kind == "transaction" and number < max(steps):
             raise Unsure(
                 steps[min(later for later in steps if later > number)],
                 "the use of this name before it was rolled back, and release 0.2.0 has not stored the error",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -27,6 +27,8 @@ from pydantic import BaseModel
 from supervisor.model.job import Job
 
 NO_DIGEST: Final = "-"
+OUT_OF_TURN: Final = "+"
+"""Ends the code of a step that a run need not come to in its turn: an earlier one was undone or passed over."""
 FORGOTTEN: Final = "0 - - "
 """The origin of a step that no call takes any more. Its row stays for people to see."""
 
@@ -91,6 +93,21 @@ def digest_of(
 def digest_of_jobs(salt: int, jobs: list[str]) -> str:
     """The digest of gathered *jobs*. Its parts: of their list; of the same without the order; their number."""
     return f"{_part(salt, repr(jobs), None)}.{_part(salt, repr(sorted(jobs)), None)}.{len(jobs)}"
+
+
+def are_same_jobs(one: str, other: str) -> bool:
+    """Whether two digests of gathered jobs mean the same ones, in any order."""
+    return one.partition(".")[2] == other.partition(".")[2]
+
+
+def places_in(have: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
+    """Where each digest of *wanted* stands in *have*. None unless the two differ just in their order."""
+    if have == wanted or sorted(have) != sorted(wanted):
+        return None
+    places: dict[str, list[int]] = {}
+    for place in reversed(range(len(have))):
+        places.setdefault(have[place], []).append(place)
+    return [places[one].pop() for one in wanted]
 
 
 def are_other_places(one: str, other: str) -> bool:

@@ -1,0 +1,57 @@
+"""Keys in a pool whose steps name no items. After an undo, its workers may take the repeated items in another order.
+
+Always true: a repeated item, known by its arguments, takes its key along, and no other one gets that key.
+
+Elsewhere: all other keys (journal/keys.py); the header (`undone_uses` in db/schema/functions/062_follow_ups_undo.sql).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import cached_property
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.journal.keys import Keys, Use
+from supervisor.durable.journal.origin import item_of
+from supervisor.model.steps import forgotten_uses
+
+
+class PoolKeys(Keys):
+    """See the module."""
+
+    def _repeated(self, use: Use) -> StoredStep | None:
+        in_pool = use.item is None and not self.by_number and any(map(self._uses_of, self.names_of(use.name)))
+        return None if in_pool else super()._repeated(use)
+
+    def _by_turn(self, use: Use) -> str:
+        for name in self.names_of(use.name) if self._undone and use.place else ():
+            uses, item = self._uses_of(name), item_of(use.digest)
+            if item in uses and self._first_places.setdefault((use.name, item), use.place) == use.place:
+                turn, _, branch = uses[item].partition(" ")
+                return self._made(use.name, branch, int(turn))
+            if f"{use.turn} {use.branch}" in uses.values():
+                return self._made(use.name, use.branch, use.turn, f"for {item} ")
+        return super()._by_turn(use)
+
+    def _uses_of(self, name: str) -> dict[str, str]:
+        return forgotten_uses(self._undone, name) or self._hidden_uses.get(name, {})
+
+    @cached_property
+    def _first_places(self) -> dict[tuple[str, str], int]:
+        return {(one.name, item_of(Use.of(one).digest)): one.place for one in reversed(self._steps)}
+
+    @cached_property
+    def _hidden_uses(self) -> dict[str, dict[str, str]]:
+        """What the header would have if the database could read the digests."""
+        hidden = [one for one in self._past if one.name in self._undone and "hidden" in (one.identity or ())]
+        uses = {
+            self.of(one, one.name): Use.of(one)
+            for one in reversed([*hidden, *self._steps])
+            if one.identity and "key" in one.identity
+        }
+        alike = Counter((use.name, item_of(use.digest)) for use in uses.values())
+        found: dict[str, dict[str, str]] = {}
+        for use in (Use.of(one) for one in hidden if one.state == "superseded"):
+            if use.branch and (item := item_of(use.digest)).isalnum() and alike[use.name, item] == 1:
+                found.setdefault(use.name, {}).setdefault(item, f"{use.turn} {use.branch}")
+        return found

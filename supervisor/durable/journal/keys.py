@@ -1,0 +1,156 @@
+"""The keys of steps (`Job.step_key`). A key is chosen when its step begins, and is stored with it.
+
+    it repeats a past step, which was not undone or renewed      that step's key
+    it names its item                                            made from name and item
+    release 0.2.0 has begun the job                              made from name and number, as there
+    otherwise                                                    made from name, branch and turn, as in release 0.3.0
+
+Always true: no two steps of a job have one key, unless one repeats the other. The choice depends only on what is
+stored, so a call that was lost before its step was stored gets the same key again.
+
+Elsewhere: what becomes of keys after an undo (db/schema/functions/062_follow_ups_undo.sql).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+from uuid import UUID, uuid5
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
+from supervisor.model.claims import ClaimedJob
+from supervisor.model.steps import BEGUN_BY_HEADER, round_of, undone_by, undone_steps
+
+_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
+
+
+class Use(NamedTuple):
+    """What the key of a step is chosen by. *number* counts its name in the whole job, or for its item if it has one."""
+
+    name: str
+    number: int
+    item: int | str | None
+    branch: str
+    turn: int
+    digest: str = NO_DIGEST
+    place: int = 0
+
+    @classmethod
+    def of(cls, step: StoredStep) -> Use:
+        """That of a stored step."""
+        known = step.identity or {}
+        turn, digest, _, branch = Origin.read(step.origin or f"{step.number} - - ")
+        return cls(step.name, known.get("use", step.number), known.get("item"), branch, turn, digest, step.place)
+
+    @property
+    def among_its_name(self) -> tuple[object, ...]:
+        """What tells it from other uses of its name."""
+        return (self.branch, self.turn) if self.item is None else ("item", str(self.item), self.number)
+
+
+class Keys:
+    """The keys of one run."""
+
+    _steps: Sequence[StoredStep] = ()
+    _past: Sequence[StoredStep] = ()
+
+    def __init__(self, job: ClaimedJob) -> None:
+        self._job = job
+        self.formers: dict[str, list[str]] = {}
+        """The earlier names of renamed steps."""
+        self.by_number = BEGUN_BY_HEADER in job.headers
+        """Whether they are made as in release 0.2.0."""
+        self.were_taken = False
+        """Whether the handler has asked for one ahead of its step."""
+        self._used: set[str] = set()
+
+    def learn(self, steps: Sequence[StoredStep], past: Sequence[StoredStep]) -> None:
+        """Take the job's *steps* and its *past* ones into account."""
+        self._steps = steps = [one for one in steps if one.origin != FORGOTTEN]  # these are made anew, with their keys
+        self._past = past
+        self._used = {one.identity["key"] for one in steps if one.identity and "key" in one.identity}
+
+    def names_of(self, name: str) -> list[str]:
+        """All names that the step *name* has had, the oldest first."""
+        return [*self.formers.get(name, ()), name]
+
+    def of(self, step: StoredStep, name: str) -> str:
+        """The key of *step*, which is now called *name*. Earlier releases have stored none."""
+        return (step.identity or {}).get("key") or self._by_turn(Use.of(step)._replace(name=name))
+
+    def take(self, step: StoredStep) -> str:
+        """Choose the key of a new *step*."""
+        self._used.add(key := self._choose(Use.of(step)))
+        return key
+
+    def ahead(self, use: Use) -> str:
+        """The key of the step that comes next: the one that is stored, or that it would get."""
+        self.were_taken = True
+        for name in self.names_of(use.name) if self._steps else ():
+            if (step := self._stored.get((name, use.among_its_name))) is not None:
+                return self.of(step, use.name)
+        return self._choose(use)
+
+    @cached_property
+    def _stored(self) -> dict[tuple[str, object], StoredStep]:
+        return {(step.name, Use.of(step).among_its_name): step for step in self._steps}
+
+    def _choose(self, use: Use) -> str:
+        spent: set[str] = set()
+        if self._past:
+            spent, past = self._spent, self._repeated(use)
+            if past is not None and past.state == "renewed":
+                spent.add(self.of(past, use.name))
+            elif past is not None and past.state != "undone" and (key := self.of(past, use.name)) not in self._used:
+                return key
+        if use.item is not None:
+            key = self.derived(repr((self.names_of(use.name)[0], str(use.item), use.number)))
+        else:
+            key = self._made(use.name, "", use.number) if self.by_number else self._by_turn(use)
+        while key in self._used or key in spent:
+            key = str(uuid5(_KEYS, f"after {key}"))
+        return key
+
+    def derived(self, text: str) -> str:
+        """A key that is unique to *text* and to the job, until that starts afresh."""
+        job = self._job
+        return str(uuid5(_KEYS, f"for {text} {round_of(job.headers)} {job.id} {job.created_at:.6f}"))
+
+    def _repeated(self, use: Use) -> StoredStep | None:
+        """The past step that *use* repeats. One from before its code named items is known by its arguments."""
+        marks = [use.among_its_name] if use.item is None or is_blank(use.digest) else [use.among_its_name, use.digest]
+        found = (self._latest.get((name, mark)) for mark in marks for name in reversed(self.names_of(use.name)))
+        return next(filter(None, found), None)
+
+    @cached_property
+    def _latest(self) -> dict[tuple[str, object], StoredStep]:
+        found: dict[tuple[str, object], StoredStep] = {}
+        for step in self._past:
+            found[step.name, (use := Use.of(step)).among_its_name] = step
+            if use.item is None:
+                found[step.name, use.digest] = step
+        return found
+
+    @cached_property
+    def _spent(self) -> set[str]:
+        """The keys that no new step may get. For an undone step of an earlier release, the header sees to that."""
+        spent = [one for one in self._past if one.state == "renewed" or (one.state == "undone" and one.identity)]
+        return {self.of(one, one.name) for one in spent}
+
+    def _by_turn(self, use: Use) -> str:
+        return self._made(use.name, use.branch, use.turn)
+
+    def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
+        job, names = self._job, self.names_of(name)  # a call that was lost may have used the key of the oldest one
+        round_ = round_of(job.headers)
+        where = f"round {round_}{branch} " if round_ or branch else ""
+        if undone := self._undone:
+            follow_ups = [str(by) for one in names if (by := undone_by(undone, one, branch, turn)) is not None]
+            where += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
+        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
+
+    @cached_property
+    def _undone(self) -> dict[str, Any]:
+        return undone_steps(self._job.headers)

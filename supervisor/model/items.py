@@ -1,0 +1,44 @@
+"""What a step may name as its item: `job.step("charge", charge, order, item=order.id)`.
+
+Always true: equal items have the same stored form in every process and release.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import date
+from decimal import Decimal
+from enum import Enum
+from numbers import Integral
+from pathlib import PurePath
+from typing import TypeAlias
+from uuid import UUID
+
+from supervisor.errors import InvalidJob
+
+Item: TypeAlias = str | int | UUID | date | Decimal | Enum | PurePath | tuple[object, ...]
+MAX_ITEM_CHARS = 2048
+
+
+def check_item(item: object) -> int | str:
+    """Return *item* as it is stored: a whole number, or else a text. Raises InvalidJob."""
+    plain = _plain(item)
+    if isinstance(plain, str) and re.search("[\\0\\ud800-\\udfff]", plain):  # PostgreSQL cannot read these
+        plain = ascii(plain)
+    if len(str(plain)) > MAX_ITEM_CHARS:
+        raise InvalidJob("item", f"has {len(str(plain))} characters, the limit is {MAX_ITEM_CHARS}: give its id")
+    return plain
+
+
+def _plain(item: object) -> int | str:
+    if isinstance(item, Enum):
+        return _plain(item.value)
+    if isinstance(item, Integral):
+        return int(item)
+    if isinstance(item, str | UUID | date | Decimal | PurePath):
+        return str(item)
+    if isinstance(item, tuple | list):  # a tuple comes back from a step as a list
+        return json.dumps([None if one is None else str(_plain(one)) for one in item], ensure_ascii=False)
+    allowed = "a text, a whole number, a UUID, a date, a path, an enum or a tuple of these"
+    raise InvalidJob("item", f"must be {allowed}, not {type(item).__name__}: give its id")

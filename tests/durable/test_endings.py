@@ -1,0 +1,226 @@
+"""What an undo leaves and repeats, and what waits for the work that an ended job leaves."""
+
+import asyncio
+import random
+from datetime import UTC, datetime
+
+import pytest
+
+from supervisor import Cancel, Ended, Job, cancel_jobs, enqueue_many, get_job, list_jobs, retry_jobs
+from supervisor.control.story import tell
+from supervisor.db.queries import operator
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
+from tests.durable.test_follow_ups import declared, undoing
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "tasks without items"])
+@pytest.mark.parametrize("seed", range(4))
+def test_a_retry_repeats_only_the_items_that_were_undone(stage, way, seed, request):
+    if seed % 2:
+        request.getfixturevalue("key")
+    undone, keys = random.Random(seed).sample("abcd", 2), {}
+
+    async def undo(job: Job, ended: Ended):
+        for item in undone:
+            step = next(step for step in ended.steps if step.value == f"charge {item}")
+            assert step.item == (None if "without" in way else item)
+            await job.undo(step, stage.do, "undo")
+
+    async def order(job: Job):
+        left, room = list("abcd"), asyncio.Semaphore(2)
+
+        async def call(*words):
+            keys.setdefault(words, []).append(job.step_key())
+            return stage.do(*words)
+
+        async def one(item):
+            async with room:
+                for name in ("charge", "mail"):
+                    await job.step(name, call, name, item, item=None if "without" in way else item)
+
+        async def worker():
+            while left:
+                await one(left.pop(0))
+
+        await (
+            worker() if way == "loop" else asyncio.gather(*((worker(), worker()) if way == "pool" else map(one, left)))
+        )
+        await job.step("total", call, "total", "")
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+        await job.sleep("rest", DAY)
+
+    stage.play(order, when_dead=declared(undo)).retry().done()
+    assert {words: len(set(used)) for words, used in keys.items() if len(used) > 1} == {
+        **{("charge", item): 2 for item in undone}, **{("mail", item): 1 for item in undone}, ("total", ""): 1,
+    }  # fmt: skip
+    assert max(map(len, keys.values())) == 2
+
+
+def test_a_later_step_of_another_branch_is_not_repeated(stage):
+    async def trip(job: Job):
+        async def hotel():
+            await job.step("hotel", stage.do, "hotel")
+
+        async def mail():
+            await job.sleep("patience", DAY)
+            await job.step("mail", stage.do, "mail")
+
+        await asyncio.gather(hotel(), mail())
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+
+    assert stage.play(trip, when_dead=undoing(stage, "hotel")).retry().done() == ["hotel", "mail", "undo", "hotel"]
+
+
+def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
+    async def order(job: Job):
+        for name in ("charge", "mail"):
+            await job.step(name, int, job.token)
+        if job.token == 1:
+            raise Cancel("no")
+
+    def steps():
+        return [(one.name, one.state, one.value) for one in get_job(stage.conn, stage.id).steps]
+
+    stage.play(order, when_dead=undoing(stage, "charge"))
+    assert steps() == (past := [("charge", "undone", 1), ("mail", "superseded", 1)])
+    stage.retry().done()
+    assert steps() == [*past, ("charge", "done", 2), ("mail", "done", 2)]
+    where = stage.conn, "supervisor", stage.id
+    story = tell({**operator.show_job(*where), "steps": operator.job_steps(*where)}, datetime.now(UTC))
+    assert f"step charge was undone by job {stage.id + 1}" in [one.text for one in story.steps]
+    assert not stage.conn.execute("select from supervisor.past_step").rowcount
+
+
+@pytest.mark.parametrize("gather_too", [False, True])
+def test_a_follow_up_sees_gathered_jobs_and_a_retry_repeats_them_only_if_they_were_undone(stage, gather_too):
+    def pay() -> str:
+        return stage.do("pay")
+
+    async def undo(job: Job, ended: Ended):
+        assert [(one.kind, one.status, one.result) for one in ended.jobs] == [(child.kind, "done", "pay")]
+        for step in ended.steps + ended.gathers * gather_too:
+            await job.undo(step, int)
+
+    async def order(job: Job):
+        await job.step("reserve", stage.do, "reserve")
+        await job.gather("pay", [child.new_job()])
+        await job.wait_for("packed")
+
+    child = declared(pay)
+    cancel_jobs(stage.conn, stage.start(order, when_dead=declared(undo), tags=["ann"]).id)
+    assert stage.signal("packed").retry().done() == ["reserve", "pay", "reserve", *["pay"] * gather_too]
+    assert len(list_jobs(stage.conn, tags="ann")) == 3 + gather_too
+
+
+@pytest.mark.parametrize("depth", [0, 1])
+@pytest.mark.parametrize("followed", [True, False])
+def test_a_follow_up_and_the_next_of_a_key_wait_until_gathered_jobs_have_stopped(stage, depth, followed):
+    async def part(job: Job, depth: int):
+        await (job.gather("parts", [parts.new_job(depth - 1)]) if depth else job.wait_for("never"))
+
+    def undo(ended: Ended):
+        stage.do(*(one.status for one in ended.jobs))
+
+    parts, conn = declared(part), stage.conn
+    stage.start(part, {"depth": depth + 1}, when_dead=declared(undo) if followed else None, ordering_key="k")
+    [(last,)] = conn.execute("update supervisor.job set lease = 7 where payload = '{\"depth\": 0}' returning id")
+    declared(lambda: stage.do("next"), ordering_key="k").enqueue(conn)
+    cancel_jobs(conn, stage.id)
+    assert stage.go().effects == []
+    conn.execute("select supervisor.bury(%s, 'cancelled', 'operator')", [last])
+    assert stage.go().effects == [*["cancelled"] * followed, "next"]
+
+
+@pytest.mark.parametrize(("option", "others"), [("ordering_key", 0), ("unique_key", 0), ("unique_key", 30)])
+def test_the_next_job_of_a_key_waits_for_the_follow_up(stage, option, others):
+    async def undo(job: Job, ended: Ended):
+        await job.wait_for("refunded")
+        stage.do("undo")
+
+    stage.start(lambda: 1 / 0, when_dead=declared(undo), max_attempts=1, **{option: "k"})
+    other = declared(lambda: None)
+    jobs = [declared(lambda: stage.do("next"), **{option: "k"}).new_job()]
+    enqueue_many(stage.conn, jobs + [other.at(unique_key=str(n)).new_job() for n in range(others)])
+    assert stage.go().effects == []
+    assert stage.signal("refunded").effects == ["undo", "next"]
+    assert not stage.conn.execute("select from supervisor.key_hold").rowcount
+
+
+@pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
+def test_a_follow_up_may_gather_a_job_with_the_key_that_it_holds(stage, option):
+    async def undo(job: Job, ended: Ended):
+        stage.do(*await job.gather("refund", [refund.new_job()]))
+
+    refund = declared(lambda: "refunded", **{option: "k"})
+    assert stage.start(lambda: 1 / 0, when_dead=declared(undo), max_attempts=1, **{option: "k"}).effects == ["refunded"]
+
+
+def test_a_retry_waits_for_a_dead_follow_up_that_may_undo_an_unfinished_step(stage):
+    charge, refund = stage.failing(1), stage.failing(1)
+
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.unfinished[0], refund, "refund")
+
+    async def order(job: Job):
+        await job.step("charge", charge, "charge")
+
+    assert stage.play(order, when_dead=declared(undo, max_attempts=1), max_attempts=1).retry().status == "queued"
+    retry_jobs(stage.conn, stage.id + 1)
+    assert stage.go().done() == ["charge failed", "refund failed", "refund", "charge"]
+
+
+def test_a_cancel_by_filter_spares_a_follow_up_and_its_jobs_unless_it_names_their_kind(stage):
+    async def undo(job: Job, ended: Ended):
+        await job.gather("refund", [refund.at(in_=DAY).new_job()])
+
+    refund, follows, conn = declared(lambda: None), declared(undo), stage.conn
+    stage.start(lambda: 1 / 0, when_dead=follows, max_attempts=1, tags=["ann"])
+    cancel_jobs(conn, tags="ann")
+    conn.execute("select supervisor.cancel_jobs(queue => 'default')")
+    assert len(list_jobs(conn, status="queued", tags="ann")) == 2
+    cancel_jobs(conn, kind=follows.kind)
+    assert len(list_jobs(conn, status="queued")) == 0
+
+
+def test_an_error_that_another_task_has_answered_is_not_tried_again(stage):
+    ship = stage.failing(1)
+
+    async def order(job: Job):
+        todo = asyncio.Queue()
+
+        async def clerk():
+            await job.step("refund", stage.do, await todo.get())
+
+        task = asyncio.create_task(clerk())
+        try:
+            await job.step("ship", ship, "ship")
+        except ValueError:
+            todo.put_nowait("refund")
+            await task
+            raise
+
+    stage.play(order).error("handled")
+    assert stage.effects == ["ship failed", "refund"]
+
+
+def test_changed_code_does_not_try_a_step_that_the_job_has_given_up(stage):
+    ship = stage.failing(1)
+
+    async def order(job: Job):
+        for _ in range(turned(job, 1, 2)):
+            try:
+                return await job.step("ship", ship, "ship")
+            except ValueError:
+                continue
+        await job.step("refund", stage.do, "refund")
+        return await job.wait_for("told")
+
+    stage.start(order).conn.execute("update supervisor.step set origin = regexp_replace(origin, '[^ ]+ $', 'other ')")
+    assert "had given up" in stage.signal("told").error("step")
+    assert stage.effects == ["ship failed", "refund"]

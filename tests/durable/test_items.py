@@ -1,0 +1,187 @@
+"""Steps that name their items, and the keys that are stored with steps."""
+
+import asyncio
+import random
+import re
+from datetime import date
+from uuid import UUID
+
+import pytest
+
+from supervisor import Cancel, Job, get_job, retry_jobs
+from supervisor.errors import InvalidJob
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
+from tests.durable.test_follow_ups import declared
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+@pytest.mark.parametrize("way", ["loop", "tasks", "pool"])
+@pytest.mark.parametrize("seed", range(4))
+def test_each_item_has_its_own_steps_and_key_in_whatever_order_it_comes(stage, way, seed):
+    chance, keys = random.Random(seed), set()
+    failing = set(chance.sample(range(5), 2))
+
+    async def orders(job: Job):
+        left, found = chance.sample(range(5), 5), {}
+
+        async def charge(order, _changes):
+            keys.add((order, job.step_key()))
+            if order in failing:
+                failing.remove(order)
+                raise OSError("no answer")
+            return stage.do("charge", order)
+
+        async def one(order):
+            found[order] = await job.step("charge", charge, order, chance.random(), item=order)
+            await job.sleep("rest", DAY, item=order)
+            await job.step("ship", stage.do, "ship", order, item=order)
+
+        async def worker():
+            while left:
+                await one(left.pop())
+
+        await (
+            worker() if way == "loop" else asyncio.gather(*(map(one, left) if way == "tasks" else (worker(), worker())))
+        )
+        return [found[order] for order in range(5)]
+
+    assert stage.play(orders).result == [f"charge {order}" for order in range(5)]
+    assert sorted(stage.effects) == [f"{what} {order}" for what in ("charge", "ship") for order in range(5)]
+    assert len(keys) == len({key for _, key in keys}) == 5
+
+
+@pytest.mark.parametrize("item", [0, "", "a b\0\ud800", UUID(int=7), date(2030, 1, 1), ("x", 1, None)], ids=ascii)
+def test_a_second_use_of_a_name_and_an_item_is_a_second_step(stage, item):
+    async def order(job: Job):
+        for _ in range(2):
+            key = job.step_key("charge", item=item)
+            assert await job.step("charge", lambda: stage.do(job.step_key()), item=item) == key
+        await job.sleep("rest", DAY)
+
+    assert len(set(stage.play(order).done())) == len(stage.effects) == 2
+    assert [step.item is None for step in get_job(stage.conn, stage.id).steps] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("item", "said"), [(object(), "not object: give its id"), ("x" * 3000, "3000 characters")], ids=["object", "long"]
+)
+def test_an_item_that_cannot_be_stored_is_refused_before_the_call(stage, item, said):
+    def order(job: Job):
+        job.step("charge", stage.do, item=item)
+
+    assert said in stage.play(order).error("step")
+    assert stage.effects == []
+
+
+@pytest.mark.parametrize("added", [True, False])
+def test_a_deploy_that_adds_or_removes_items_repeats_nothing_and_keeps_keys(stage, added):
+    keys = []
+
+    async def order(job: Job):
+        def charge(number):
+            keys.append(job.step_key())
+            if len(keys) == 2:
+                raise OSError("no answer")
+            stage.do(number)
+
+        for number in range(3):
+            await job.step("charge", charge, number, item=number if turned(job, not added, added) else None)
+
+    assert stage.play(order).done() == ["0", "1", "2"]
+    assert (keys[1] == keys[2], len(set(keys))) == (True, 3)
+
+
+@pytest.mark.parametrize("items", [True, False])
+@pytest.mark.parametrize("ahead", [True, False])
+def test_the_operator_chooses_whether_repeated_steps_keep_their_keys(stage, items, ahead):
+    runs = []
+
+    def order(job: Job):
+        runs.append({})
+        for one in "ab" if job.token % 2 or not items else "ba":
+            item = one if items else None
+            key = job.step_key("charge", item=item) if ahead else None
+            job.step("charge", lambda: runs[-1].update({one: key or job.step_key()}), item=item)  # noqa: B023
+        raise Cancel("no")
+
+    stage.play(order)
+    for new_keys in (False, True, False, True):
+        stage.retry(from_start=True, new_keys=new_keys).error("cancel")
+    assert (runs[0], runs[2]) == (runs[1], runs[3])
+    assert len({key for run in runs for key in run.values()}) == 6
+    with pytest.raises(InvalidJob, match="needs from_step or from_start"):
+        retry_jobs(stage.conn, stage.id, new_keys=True)
+
+
+def test_nothing_readable_follows_from_an_encrypted_argument(stage, key):
+    def tell(pin: str): ...
+
+    child = declared(tell)
+
+    async def unlock(job: Job, pin: str):
+        async def check(given):
+            return await job.step("check", stage.do, given)
+
+        for one in asyncio.as_completed([check(pin), check(pin * 2)]):
+            await one
+        await job.step("open", lambda: stage.do(job.step_key()), item=pin)
+        await job.gather("tell", [child.new_job(pin)])
+        await job.wait_for("go")
+
+    stage.start(unlock, {"pin": "secret"})
+    for origin, identity in stage.conn.execute("select origin, identity from supervisor.step"):
+        _, digest, _, branch = origin.split(" ", 3)
+        assert not re.search("[0-9a-f]{8}", digest + branch)
+        assert identity.keys() == {"key_id", "encrypted"}
+    assert len(stage.signal("go").done()) == 3
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_gather_gives_its_results_in_the_order_that_its_jobs_have_now(stage, seed):
+    def square(n: int) -> int:
+        stage.do(n)
+        return n * n
+
+    child, chance = declared(square), random.Random(seed)
+
+    async def total(job: Job):
+        numbers = chance.sample([1, 2, 2, 3, 4], 5)
+        squares = await job.gather("squares", [child.new_job(n) for n in numbers])
+        if squares != [n * n for n in numbers]:
+            raise Cancel(f"{squares} for {numbers}")
+        await job.sleep("rest", DAY)
+
+    assert sorted(stage.play(total).done()) == list("12234")
+
+
+def test_a_worker_of_0_3_leaves_a_job_with_items_to_a_later_one(stage):
+    async def order(job: Job, item: int | None):
+        await job.step("charge", int, item=item)
+        await job.wait_for("go")
+
+    for item, names in ((None, [("charge",), ("go",)]), (7, [(None,)])):
+        stage.start(order, {"item": item})
+        assert stage.conn.execute("select name from supervisor.journal_of(%s)", [stage.id]).fetchall() == names
+
+
+@pytest.mark.parametrize("changes", ["arguments", "jobs"])
+@pytest.mark.parametrize(("release", "status"), [("0.2", "done"), ("0.3", "dead")])
+def test_programs_of_0_2_may_change_what_tells_their_calls_apart(stage, monkeypatch, changes, release, status):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+    child = declared(lambda: stage.do("call"))
+
+    async def order(job: Job):
+        async def one(number):
+            await job.step("call", stage.do, number, job.token)
+
+        await (
+            job.gather("all", [child.new_job()] * turned(job, 2, 0))
+            if changes == "jobs"
+            else asyncio.gather(one(1), one(2))
+        )
+        await job.sleep("rest", DAY)
+
+    assert (stage.play(order).status, len(stage.effects)) == (status, 2)
