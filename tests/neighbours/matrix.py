@@ -10,7 +10,7 @@ from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run, wheel
 
 NEIGHBOURS = ("sentry", "opentelemetry", "ddtrace", "gevent", "coverage", "anyio", "loguru", "structlog", "eager")
 LIBRARIES = (
-    *("anyio", "coverage", "ddtrace", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
+    *("anyio", "coverage", "ddtrace==4.16.1", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
     *("opentelemetry-instrumentation-asyncio", "opentelemetry-instrumentation-threading"),
 )
 CASES = [case for case in itertools.product(("3.11", "3.14"), NEIGHBOURS) if case != ("3.11", "eager")]

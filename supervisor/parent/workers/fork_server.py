@@ -56,18 +56,27 @@ class ForkServer(Spawner):
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
 
     def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
-        spawned = self._fork(config, entries)
-        if not self._report.exists():  # if there is a report, it is written before the first fork
-            return spawned
-        found = json.loads(self._report.read_text(encoding="utf-8"))
-        self._report.unlink()
-        if found["replaced"]:
+        try:
+            spawned = self._fork(config, entries)
+        except (OSError, EOFError):  # what the import has left may have broken the fork server itself
+            if not self._heed_report():
+                raise
+        else:
+            if not self._heed_report():
+                return spawned
             spawned.sock.close()
             spawned.close()
-            self._replace()
-            spawned = self._fork(config, entries)
+        self._replace()
+        return self._fork(config, entries)
+
+    def _heed_report(self) -> bool:
+        """Log the report that the fork server writes before its first fork, if any. Returns whether it must go."""
+        if not self._report.exists():
+            return False
+        found = json.loads(self._report.read_text(encoding="utf-8"))
+        self._report.unlink()
         _log_open(found)
-        return spawned
+        return bool(found["replaced"])
 
     def _replace(self) -> None:
         """End the fork server that has imported the handlers. The next one leaves the import to its workers."""

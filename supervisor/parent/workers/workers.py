@@ -35,6 +35,7 @@ from supervisor.runtime.platform import has_proc
 from supervisor.wire.messages import Wake
 from supervisor.worker import tracing
 from supervisor.worker.main import WorkerConfig
+from supervisor.worker.starting.fork_hazards import breaks_fork_server
 
 
 class Workers:
@@ -51,7 +52,7 @@ class Workers:
         self.fleet = Fleet(
             settings=settings,
             config=self._config,
-            spawner=(ForkServer if has_proc() else Spare)(
+            spawner=(ForkServer if has_proc() and not breaks_fork_server() else Spare)(
                 settings.handlers, str(common.metrics_dir), () if settings.traces == "off" else tracing.LIBRARIES
             ),
             link=common.lease_link,

@@ -24,6 +24,7 @@ import os
 import re
 import socket
 import stat
+import sys
 import threading
 import time
 import warnings
@@ -89,7 +90,15 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = ()) -> list[Ha
         gc.collect()  # this closes objects that are no longer referenced
         time.sleep(0.05)
     own = [f"{place}: function for atexit" for place in exit_functions if not _LIBRARIES.search(place)]
+    if breaks_fork_server():
+        own.append("sockets that do not block (gevent, or a default timeout)")
     return [*(found or _native_threads(before)), *(Hazard(what, HazardRole.PART) for what in own)]
+
+
+def breaks_fork_server() -> bool:
+    """Whether new sockets do not block. Since Python 3.14, the fork server cannot be spoken to then."""
+    with socket.socket(socket.AF_UNIX) as new:
+        return not os.get_blocking(new.fileno()) and sys.version_info >= (3, 14)
 
 
 def needs_one_process(found: Iterable[Hazard]) -> bool:

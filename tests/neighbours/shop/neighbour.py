@@ -60,6 +60,13 @@ def opentelemetry():
 
 def ddtrace():
     assert os.environ["DD_TRACE_AGENT_URL"].startswith("unix:"), "see `silenced` in comparison.py"
+    os.environ["_DD_GLOBAL_TRACER_INIT"] = "false"
+    from ddtrace.internal.writer import writer
+
+    writer._use_log_writer = lambda: True  # traces go to stdout; the usual writer asks its agent even if it has none
+    import ddtrace.trace
+
+    ddtrace.tracer = ddtrace.trace.tracer
     import ddtrace.auto
     from ddtrace.trace import tracer
 
