@@ -32,7 +32,7 @@ _WIDTH: Final = 88
 
 #: What public calls take or return, although no public module exports it.
 _TYPES: Final = {
-    "adapters.protocols": "UserConn",
+    "model.connections": "UserConn",
     "attached.application": "ApplicationService",
     "control.jobs": "Deleted Rescheduled",
     "control.reading": "ErrorInfo StepInfo",

@@ -20,8 +20,7 @@ from supervisor.db.configured_database import database
 from supervisor.runtime import log, stop_budget
 
 if TYPE_CHECKING:
-    from psycopg import Connection
-
+    from supervisor.model.connections import SyncConn
     from supervisor.parent.service import Parent
     from supervisor.runtime.systemd import Systemd
     from supervisor.settings import Settings
@@ -60,7 +59,7 @@ def set_up_log(settings: Settings) -> None:
 
 
 @contextmanager
-def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[Connection]:
+def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncConn]:
     """A connection for one command. It raises what db.queries.operator.connect raises.
 
     Args:

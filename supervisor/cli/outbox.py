@@ -12,7 +12,7 @@ from supervisor.runtime import exit_codes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from psycopg import Connection
+    from supervisor.model.connections import SyncConn
 
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
 Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="The parked events.", show_default=False)]
@@ -155,7 +155,7 @@ def _change(
 
     if every == bool(ids) or (topic is not None and not every):
         raise wrong_use("[ID]...", "or --all is needed, and not both; --topic needs --all")
-    act: Callable[[Connection, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
+    act: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
     settings = load(database_url=database_url, schema=schema)
     planned = None if plan_file is None or dry_run else plan.read(plan_file)
 

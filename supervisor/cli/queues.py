@@ -17,9 +17,8 @@ from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from psycopg import Connection
-
     from supervisor.db.queries.queues import QueueSettings
+    from supervisor.model.connections import SyncConn
 
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
 _COUNT_S = 10.0
@@ -151,7 +150,7 @@ def set_(
     }  # fmt: skip
     check_settings(queue, **new)
 
-    def command(conn: Connection, where: str) -> bool:
+    def command(conn: SyncConn, where: str) -> bool:
         set_queue(conn, queue, **new, schema=where)
         if not dry_run:
             _count(conn, where, queue)
@@ -224,7 +223,7 @@ def _send(
         say(f"no job of queue {output.clean(queue)!r} is known yet: is the name right?")
 
 
-def _count(conn: Connection, schema: str, queue: str) -> None:
+def _count(conn: SyncConn, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
     from supervisor.cli.error_report import say
     from supervisor.db.queries import queues as queues_sql

@@ -16,9 +16,8 @@ from supervisor.model.cron import read_line
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from psycopg import Connection
-
     from supervisor.db.queries.schedules import Schedule
+    from supervisor.model.connections import SyncConn
 
 ScheduleArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The entry's name: KIND, or KIND:NAME.", show_default=False)
@@ -258,7 +257,7 @@ def _send(
     database_url: str | None,
     schema: str | None,
     as_json: bool,
-    command: Callable[[Connection, str], bool | None],
+    command: Callable[[SyncConn, str], bool | None],
     done: str,
     as_before: str,
 ) -> None:
@@ -278,7 +277,7 @@ def _send(
     output.console().print(text, style="green" if changed else "yellow", markup=False)
 
 
-def _read(conn: Connection, schema: str, name: str) -> Schedule | None:
+def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
     from supervisor.db.queries import schedules as schedules_sql
     from supervisor.db.queries.operator import StatementRefused, refusals

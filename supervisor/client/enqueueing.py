@@ -52,8 +52,8 @@ from supervisor.model.options import EnqueueOptions, JobOptions, OnConflict
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.enqueue import Bulk, EnqueueAnswer
+    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.payload import JsonText
 
 __all__ = [

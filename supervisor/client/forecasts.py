@@ -21,7 +21,7 @@ from supervisor.model.forecast import Forecast
 from supervisor.model.job_options import Enqueued
 
 if TYPE_CHECKING:
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["Forecast", "forecast"]
 

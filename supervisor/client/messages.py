@@ -31,7 +31,7 @@ from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["hand_on_messages", "send", "send_or_start"]
 

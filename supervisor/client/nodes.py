@@ -19,7 +19,7 @@ from supervisor.errors import NodeUnknown
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["CitusNode", "node_of"]
 

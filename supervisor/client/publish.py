@@ -32,8 +32,8 @@ from supervisor.model.new_event import NewEvent, Published
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.publish import PublishAnswer
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
 

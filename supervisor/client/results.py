@@ -39,12 +39,8 @@ from supervisor.model.job_options import Enqueued, install_waiter
 from supervisor.runtime.platform import loops
 
 if TYPE_CHECKING:
-    from psycopg_pool import AsyncConnectionPool, ConnectionPool
+    from supervisor.model.connections import AsyncSource, SyncSource
 
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
-
-    AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | Results"
-    SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
     _Work: TypeAlias = Callable[[results_sql.Hub], Coroutine[Any, Any, Any]]
 
 __all__ = ["Results", "result_of"]

@@ -25,7 +25,7 @@ from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["signal"]
 

@@ -33,7 +33,7 @@ from supervisor.model.steps import MAX_STEP_NAME_BYTES
 from supervisor.model.streams import MAIN, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 
 if TYPE_CHECKING:
-    from supervisor.client.results import AsyncSource, SyncSource
+    from supervisor.model.connections import AsyncSource, SyncSource
 
 __all__ = ["server_sent_events", "stream_of"]
 

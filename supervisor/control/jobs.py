@@ -45,7 +45,7 @@ from supervisor.model.steps import MAX_STEP_BYTES
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = [
     "Cancelled",

@@ -29,7 +29,7 @@ from supervisor.model.payload import check_name, check_text
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["Need", "close_need", "needs", "open_need"]
 

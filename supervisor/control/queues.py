@@ -36,7 +36,7 @@ from supervisor.runtime.durations import sum_of
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 

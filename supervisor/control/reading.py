@@ -33,7 +33,7 @@ from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 MAX_LISTED: Final = 1_000
 

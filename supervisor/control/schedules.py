@@ -46,7 +46,7 @@ from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = [
     "Added",

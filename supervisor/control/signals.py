@@ -20,7 +20,7 @@ from supervisor.errors import InvalidJob
 from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
-    from psycopg import Connection
+    from supervisor.model.connections import SyncConn
 
 
 def awaited(steps: Iterable[Mapping[str, Any]], now: datetime) -> list[str]:
@@ -29,7 +29,7 @@ def awaited(steps: Iterable[Mapping[str, Any]], now: datetime) -> list[str]:
     return list(dict.fromkeys(step["signal"] for step in waits if step["signal"]))
 
 
-def send_awaited(conn: Connection, schema: str, job_id: int, name: str, value: object = None) -> bool:
+def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: object = None) -> bool:
     """Send the signal *name* if this job waits for it. It reaches every job that waits for this name.
 
     Returns:
@@ -46,7 +46,7 @@ def send_awaited(conn: Connection, schema: str, job_id: int, name: str, value: o
     return signal(conn, name, value, schema=schema)
 
 
-def send_message(conn: Connection, schema: str, job_id: int, topic: str, value: object = None) -> None:
+def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: object = None) -> None:
     """Send a message to a job.
 
     Raises:
@@ -58,7 +58,7 @@ def send_message(conn: Connection, schema: str, job_id: int, topic: str, value: 
     send(conn, job_id, topic, value, schema=schema)
 
 
-def _check_key(conn: Connection, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:
+def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:
     """Raise InvalidJob for the field *command* unless this process encrypts as the workers of the job in *row* do."""
     in_use = {key for one in status_sql.parents(conn, schema) if one.alive for key in one.detail.get("keys") or ()}
     if (own := encryption.key_of(row["payload"])) is not None:

@@ -28,7 +28,7 @@ from supervisor.model.stacks import Stack, from_data
 if TYPE_CHECKING:
     from supervisor.adapters.base import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 TIMEOUT_S: Final = 10.0
 MAX_WAIT_S: Final = 3600

@@ -125,7 +125,7 @@ class Backend(BaseTaskBackend):
         """The system checks of this backend."""
         from supervisor.django.checks import check_backend
 
-        return check_backend(self)
+        return check_backend(self.alias, self.options)
 
     def _result(self, database: str, job_id: int) -> TaskResult[..., Any]:
         found: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))

@@ -21,11 +21,11 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from importlib import metadata
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from django.apps import apps
@@ -41,9 +41,6 @@ from supervisor.django.aliases import SHARING_REMEDY, sharing, sharing_by_settin
 from supervisor.django.database import belongs, has_tenant_databases, queue_alias, queue_connection, worker_database
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 from supervisor.model.handler import registry
-
-if TYPE_CHECKING:
-    from supervisor.django.backend import Backend
 
 _LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE READ", 4: "SERIALIZABLE"}  # of psycopg
 
@@ -193,18 +190,18 @@ def _check_level(level: str | None) -> list[CheckMessage]:
     ]
 
 
-def check_backend(backend: Backend) -> list[CheckMessage]:
+def check_backend(alias: str, options: Iterable[str]) -> list[CheckMessage]:
     """Check the options of one entry of TASKS."""
     from supervisor.django.declaration import KNOWN
     from supervisor.django.interface import IN_DJANGO
 
     found: list[CheckMessage] = [
         Error(
-            f"TASKS[{backend.alias!r}]: OPTIONS has {name!r}, which is not an option.",
+            f"TASKS[{alias!r}]: OPTIONS has {name!r}, which is not an option.",
             hint=f"The options are {', '.join(sorted(KNOWN))}.",
             id="supervisor.E004",
         )
-        for name in sorted(set(backend.options) - KNOWN)
+        for name in sorted(set(options) - KNOWN)
     ]
     if not IN_DJANGO and find_spec("django_tasks") is not None and not apps.is_installed("django_tasks"):
         found.append(

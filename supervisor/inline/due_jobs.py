@@ -40,8 +40,8 @@ from supervisor.worker.result_writer import settlement_of
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.model.claims import ClaimedJob
+    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.worker.job_services import Offers
 
 _ABORTED: Final = Outcome(

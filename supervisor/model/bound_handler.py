@@ -30,10 +30,24 @@ from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
 
 if TYPE_CHECKING:
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
-    from supervisor.model.declared_handler import Handler
+    from supervisor.model.connections import AsyncUserConn, UserConn
+    from supervisor.model.keys import Arguments
+    from supervisor.model.signature import Signature
 
 P = ParamSpec("P")
+
+
+class Owner(Protocol):
+    """What a job takes from its handler."""
+
+    kind: str
+    unique_key: str | None
+    more: Mapping[str, Any]
+    signature: Signature
+    arguments: Arguments
+
+    @property
+    def settled(self) -> Mapping[str, str | int]: ...
 
 
 class Enqueuer(Protocol):
@@ -65,7 +79,7 @@ def install_enqueuer(enqueuer: Enqueuer) -> None:
 class BoundHandler(Generic[P]):
     """A handler with options chosen for the jobs enqueued through it; made by `at`."""
 
-    def __init__(self, owner: Handler[P], options: EnqueueOptions) -> None:
+    def __init__(self, owner: Owner, options: EnqueueOptions) -> None:
         self._owner = owner
         self._options = options
         self._like: NewJob | None = None

@@ -25,7 +25,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
-from supervisor.model.ended import follow_up_of
+from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
@@ -47,6 +47,11 @@ _MAX_KILL_AFTER_S: Final = 3600.0
 _USUAL_KILL_AFTER_S: Final = 5.0
 _MAX_ENTRIES: Final = 100
 _MAX_ENTRY_BYTES: Final = 16 * 1024  # of a payload, which is read each time the schedule is checked
+_MAY_LOSE_IT: Final = {
+    "unique_key": "another job could hold the key",
+    "start_within": "it could expire",
+    "ordering_key": "it could stand behind the job that waits for it",
+}
 
 
 class Handler(BoundHandler[P]):
@@ -171,7 +176,7 @@ class Handler(BoundHandler[P]):
         if when_dead is not None and not isinstance(when_dead, Handler):
             raise InvalidHandler(kind, f"when_dead must be a function with @handler, not {type(when_dead).__name__}")
         self.when_dead = when_dead
-        self.follow_up = None if when_dead is None else follow_up_of(kind, when_dead)
+        self.follow_up = None if when_dead is None else _follow_up_of(kind, when_dead)
         self.signature = signature_of(kind, fn, batch)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
         self._keys = with_braces({"unique_key": unique_key, **self.more})
@@ -282,3 +287,26 @@ def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: o
     except InvalidJob as error:
         raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
     return Returns(kind, fn, kept_s=kept_s, max_bytes=most, each=each)
+
+
+def _follow_up_of(kind: str, follows: Handler[...]) -> dict[str, Any]:
+    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler."""
+
+    def refused(reason: str) -> InvalidHandler:
+        return InvalidHandler(kind, f"when_dead: {follows.kind!r} {reason}")
+
+    signature, options = follows.signature, {**follows.declared, **follows.settled}
+    types = {name: signature.model.model_fields[field].annotation for name, field in signature.fields.items()}
+    named = [name for name, annotation in types.items() if annotation is Ended]
+    if follows.batch is not None:
+        raise refused("is a batch handler: give one that takes a single `ended: Ended`")
+    if len(named) != 1:
+        raise refused("must have one parameter of the type Ended, as in `def undo(ended: Ended)`")
+    if others := sorted(signature.required - {*named}):
+        raise refused(f"needs {others[0]!r}, but gets only {named[0]!r}: read `{named[0]}.payload[{others[0]!r}]`")
+    for name, why in _MAY_LOSE_IT.items():
+        if name in options:
+            raise refused(f"has a {name}, so {why}: leave that out")
+    if options.pop("arguments", None) and (keys := with_braces(options)):
+        raise refused(f"names an argument in its {next(iter(keys))}, but gets none: give a fixed key")
+    return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}

@@ -15,24 +15,13 @@ Elsewhere: adding the follow-up (db/schema/functions/062_follow_ups.sql); undoin
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
-from supervisor.errors import InvalidHandler
-from supervisor.model.keys import with_braces
 from supervisor.model.outcome import Cancel
 from supervisor.model.steps import MAX_ENDED_BYTES
 from supervisor.runtime import encryption
-
-if TYPE_CHECKING:
-    from supervisor.model.declared_handler import Handler
-
-_MAY_LOSE_IT: Final = {
-    "unique_key": "another job could hold the key",
-    "start_within": "it could expire",
-    "ordering_key": "it could stand behind the job that waits for it",
-}
 
 
 class EndedStep(BaseModel):
@@ -151,26 +140,3 @@ def _opened(value: Any) -> Any:
     if encryption.key_of(value) is None:
         return value
     return json.loads(encryption.open_(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))
-
-
-def follow_up_of(kind: str, follows: Handler[...]) -> dict[str, Any]:
-    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler."""
-
-    def refused(reason: str) -> InvalidHandler:
-        return InvalidHandler(kind, f"when_dead: {follows.kind!r} {reason}")
-
-    signature, options = follows.signature, {**follows.declared, **follows.settled}
-    types = {name: signature.model.model_fields[field].annotation for name, field in signature.fields.items()}
-    named = [name for name, annotation in types.items() if annotation is Ended]
-    if follows.batch is not None:
-        raise refused("is a batch handler: give one that takes a single `ended: Ended`")
-    if len(named) != 1:
-        raise refused("must have one parameter of the type Ended, as in `def undo(ended: Ended)`")
-    if others := sorted(signature.required - {*named}):
-        raise refused(f"needs {others[0]!r}, but gets only {named[0]!r}: read `{named[0]}.payload[{others[0]!r}]`")
-    for name, why in _MAY_LOSE_IT.items():
-        if name in options:
-            raise refused(f"has a {name}, so {why}: leave that out")
-    if options.pop("arguments", None) and (keys := with_braces(options)):
-        raise refused(f"names an argument in its {next(iter(keys))}, but gets none: give a fixed key")
-    return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}

@@ -17,7 +17,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 from supervisor.errors import InvalidJob
-from supervisor.model.hooks import hooks
 from supervisor.model.steps import INHERITED_HEADER
 
 _OF_TRACES_AND_CRON: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
@@ -43,13 +42,12 @@ def of_application(headers: Mapping[str, Any]) -> list[str]:
     return [name for name in headers if name not in _OF_TRACES_AND_CRON and not name.startswith("supervisor-")]
 
 
-def batch_key(headers: str, batch_by: Sequence[str] | None) -> str:
+def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -> str:
     """A text that is equal for jobs which may share a call of a batch handler. *headers* is JSON.
 
     The inherited headers count. In a program with an `on_enqueue` hook all others do too, since any of them may name
     a tenant. *batch_by* replaces them only for a job that has all of its headers, so a wrong name mixes no tenants.
     """
-    has_hook = bool(hooks().enqueues)
     if not (batch_by or has_hook or INHERITED_HEADER in headers):
         return ""
     own = json.loads(headers)

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Sequence
     from uuid import UUID
 
-    from supervisor.adapters.protocols import AsyncConn, SyncConn
     from supervisor.model.backoff import Backoff, BackoffFunction
+    from supervisor.model.connections import AsyncConn, SyncConn
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
     from supervisor.model.job_options import Seconds

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, overload
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
-    from supervisor.client.results import AsyncSource, SyncSource
+    from supervisor.model.connections import AsyncSource, SyncSource
 
 Seconds: TypeAlias = "timedelta | float"
 

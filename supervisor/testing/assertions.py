@@ -19,7 +19,7 @@ from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
+    from supervisor.model.connections import AsyncUserConn, UserConn
 
 _MOST_SHOWN: Final = 10
 

@@ -26,7 +26,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.runtime.platform.windows import refuse_on_windows
 
 if TYPE_CHECKING:
-    from supervisor.adapters.protocols import SyncConn
+    from supervisor.model.connections import SyncConn
 
 
 @pytest.fixture(scope="session")

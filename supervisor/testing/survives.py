@@ -31,10 +31,10 @@ from supervisor.testing.deaths import DeathPlan, MortalRuns
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.adapters.protocols import AsyncUserConn, UserConn
     from supervisor.db.queries.steps import EndOfJob
     from supervisor.inline.due_jobs import Actions
     from supervisor.inline.ran import Ran
+    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.new_job import NewJob
 
 _MOST_RUNS: Final = 10_000

@@ -31,6 +31,7 @@ from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
+from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
@@ -153,7 +154,7 @@ class Run:
     def batch_key(self, handler: Handler[...]) -> str:
         """A text that is equal for runs whose headers let them share a call of their *handler*."""
         if self._batch_key is None:
-            self._batch_key = batch_key(self.job.headers, handler.batch_by)
+            self._batch_key = batch_key(self.job.headers, handler.batch_by, has_hook=bool(hooks().enqueues))
         return self._batch_key
 
     def log_fields(self) -> dict[str, Any]:

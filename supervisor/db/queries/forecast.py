@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from psycopg import AsyncConnection
 
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import SyncConn
+    from supervisor.model.connections import SyncConn
 
 _MOST_PAGES: Final = 250
 _MOST_BEFORE: Final = 50_000

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from psycopg import AsyncConnection, Connection
 
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncConn, SyncConn
+    from supervisor.model.connections import AsyncConn, SyncConn
 
 
 class Need(NamedTuple):

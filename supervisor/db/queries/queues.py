@@ -21,7 +21,7 @@ from supervisor.db.statements import statement
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.adapters.protocols import AsyncConn, SyncConn
+    from supervisor.model.connections import AsyncConn, SyncConn
 
 _READ_AT_ONCE: Final = 100_000
 

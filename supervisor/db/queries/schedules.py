@@ -29,7 +29,7 @@ from supervisor.model.cron import CronEntry, Due
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
-    from supervisor.adapters.protocols import SyncConn
+    from supervisor.model.connections import SyncConn
 
 
 REFUSED: Final = "22023"  # invalid_parameter_value

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection, Connection
+    from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 SyncConn: TypeAlias = "Connection[Any]"
 AsyncConn: TypeAlias = "AsyncConnection[Any]"
@@ -78,6 +79,17 @@ class AsyncpgConnection(Protocol):
     def copy_records_to_table(self) -> Any: ...
 
 
+class SharedWaits(Protocol):
+    """`supervisor.Results`."""
+
+    @property
+    def of(self) -> Any: ...
+    @property
+    def wait(self) -> Any: ...
+
+
 UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
 """A sync connection of the caller. The async ones of psycopg, SQLAlchemy and asyncpg are accepted too."""
 AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"
+SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
+AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits"
