@@ -14,7 +14,7 @@ payload, because errors end up in logs, in the database and on screens.
       PayloadInvalid                    no worker can run the job
       InvalidResult                     the handler returned a value that cannot be stored
       InvalidStep                       a step cannot be run as it is written, or its stored value does not fit
-      SignalTimeout, MessageTimeout,
+      SignalTimeout, MessageTimeout, BranchCancelled,
       StepTimeout, JobsFailed           what a job has waited for did not come, or has failed
       MessageRefused                    the job takes no message; nothing was sent
       IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
@@ -267,6 +267,22 @@ class SignalTimeout(SupervisorError, TimeoutError):
 
     def __str__(self) -> str:
         return f"no signal {self.name!r} came in time: send it and retry the job, or catch SignalTimeout in the handler"
+
+
+class BranchCancelled(SupervisorError):
+    """A handler has asked for the result of a branch that was cancelled.
+
+    Attributes:
+        name: What `job.spawn` has called it.
+    """
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.name = name
+
+    def __str__(self) -> str:
+        remedy = "to wait only for its end, use job.wait_all([branch], return_exceptions=True)"
+        return f"the branch {self.name!r} was cancelled, and has no result: {remedy}"
 
 
 class MessageTimeout(SupervisorError, TimeoutError):

@@ -43,6 +43,9 @@ def check(
     if_migrated: Annotated[
         bool, typer.Option("--if-migrated", help="Pass if the database has no queue yet, as before a first deploy.")
     ] = False,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Check as with SUPERVISOR_REPLAY=strict: which handlers must change?")
+    ] = False,
     skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
@@ -59,7 +62,8 @@ def check(
 
     Warnings: with `unknown` the code needs the network, changes a file or takes over 30 s, between its steps or in a
     start hook. With `agent` release 0.2.0 has begun the run of an agent. Such jobs could not be judged. With `shared`
-    a step has a name that an unrelated step has had.
+    a step has a name that an unrelated step has had. With `strict` the source of a strict handler has a branch, a time
+    limit or a transaction that does not go through `job` as it must.
 
     Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
     under its stored name.
@@ -76,7 +80,9 @@ def check(
     from supervisor.preflight.findings import LEVELS, Findings
     from supervisor.runtime import exit_codes
 
-    settings = load(several=True, database_url=database_url, schema=schema, handlers=handlers)
+    settings = load(
+        several=True, database_url=database_url, schema=schema, handlers=handlers, replay="strict" if strict else None
+    )
     room = threading.Semaphore(_AT_ONCE)
 
     def work(one: Settings) -> Findings:

@@ -88,6 +88,9 @@ class TaskOptions(UsingOptions, total=False):
     max_result_bytes: int
     rehearse: bool
     when_dead: Handler[...]
+    replay: Literal["inferred", "strict"]
+    version: int
+    steps: bool
 
 
 FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)

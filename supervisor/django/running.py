@@ -39,6 +39,9 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
     forward(run, arguments_of_call(task.func, task.takes_context))
     made: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(run)
+    made.written = task.func
+    if made.steps is None:  # `run` takes the Job, but gives it only to a task that asks for it
+        made.expects_steps = task.takes_context
     return made
 
 

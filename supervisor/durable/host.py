@@ -161,6 +161,10 @@ class Host(Protocol):
         """A block that gets its process killed if it goes on long after *deadline* (monotonic)."""
         ...
 
+    def thread_ends(self) -> None:
+        """The caller is the thread of a branch, and is about to end."""
+        ...
+
     def open_connections(self) -> Collection[Any]:
         """The connections of frameworks on which the handler has begun a transaction in this thread."""
         ...

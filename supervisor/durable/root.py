@@ -45,8 +45,19 @@ class Root:
     def _begin(self) -> None:
         """The handler is about to run."""
 
+    @property
+    def _may_leave_tasks(self) -> bool:
+        """Whether a task that the handler has just made may ask for a step."""
+        return self._run.handler is not None and self._run.handler.expects_steps
+
     def _expect_steps(self) -> None:
-        """The handler has returned without a step, and has left branches behind."""
+        """The handler has returned, and may have left branches behind."""
+
+    @property
+    def _reads_first(self) -> bool:
+        """Whether the handler needs its stored steps from its first line on: for `job.version`, or for a new key."""
+        job, handler = self._run.job, self._run.handler
+        return UNDONE_HEADER in job.headers or (job.token > 1 and handler is not None and (handler.version or 1) > 1)
 
     def _reading(self) -> Awaitable[None] | None:
         """What must be awaited at the end, because a statement is under way."""
@@ -77,11 +88,11 @@ class Root:
         root.coroutine, running[task] = coroutine, root
         try:
             try:
-                if UNDONE_HEADER in self._run.job.headers:  # a key that it takes ahead of a step may be a new one
+                if self._reads_first:
                     await self.steps.conductor.load()
                 value = await follow(root, coroutine)
-                if tree.others and self._steps is None:
-                    await asyncio.sleep(0)  # a task that it has just made may ask for a step
+                if self._may_leave_tasks:
+                    await asyncio.sleep(0)
                     self._expect_steps()
             except BaseException as error:
                 if self._steps is None or isinstance(error, GeneratorExit):
@@ -115,7 +126,7 @@ class Root:
         goes_on = False
         try:
             try:
-                if UNDONE_HEADER in self._run.job.headers and asyncio._get_running_loop() is None:
+                if self._reads_first and asyncio._get_running_loop() is None:
                     self.steps.conductor.finish(self.steps.conductor.load())
                 value = call()
             except BaseException as error:

@@ -33,6 +33,7 @@ from supervisor.model.keys import Arguments, arguments_of, filled, named_in, wit
 from supervisor.model.needs import Needs
 from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_each, check_more, combined
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
+from supervisor.model.replay import REPLAYS, Replay, usual
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
 from supervisor.model.signature import Signature
@@ -60,6 +61,7 @@ class Handler(BoundHandler[P]):
     Attributes:
         kind: Its name in stored jobs. Never change it without leaving the old one in *aliases*.
         fn: The function.
+        written: The same, or the function of the Django task that *fn* calls.
         is_async: Whether it is an `async def`; a plain one runs in a thread.
         timeout: Seconds until a run is asked to stop; None for no limit.
         kill_after: Seconds from then until its process is killed. If the handler does not set it, this is the default
@@ -79,11 +81,14 @@ class Handler(BoundHandler[P]):
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
-        aliases, queue, priority, max_attempts, max_crashes, unique_key: As they were given to `handler`.
+        expects_steps: Whether its function may make steps, as far as its declaration shows.
+        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps: As they were given to
+            `handler`.
     """
 
     kind: str
     fn: Callable[..., Any]
+    written: Callable[..., Any]
     module: str
     is_async: bool
     aliases: tuple[str, ...]
@@ -109,6 +114,10 @@ class Handler(BoundHandler[P]):
     rehearse: bool
     when_dead: Handler[...] | None
     follow_up: dict[str, Any] | None
+    replay: Replay | None
+    version: int | None
+    steps: bool | None
+    expects_steps: bool
 
     def __init__(
         self,
@@ -134,9 +143,12 @@ class Handler(BoundHandler[P]):
         needs: str | Iterable[str] | None = None,
         rehearse: bool = False,
         when_dead: Handler[...] | None = None,
+        replay: Replay | None = None,
+        version: int | None = None,
+        steps: bool | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
-        self.fn = fn
+        self.fn = self.written = fn
         self.module = fn.__module__
         self.is_async = inspect.iscoroutinefunction(fn)
         functools.update_wrapper(self, fn)
@@ -156,6 +168,7 @@ class Handler(BoundHandler[P]):
             )
             self.kill_after = _USUAL_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
+            self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
             self.more = check_each(more)
             # A key must come with its limits. Limits without a key are allowed, because a job may bring the key.
             own = combined(self.more, {"unique_key": unique_key})
@@ -178,6 +191,12 @@ class Handler(BoundHandler[P]):
         self.when_dead = when_dead
         self.follow_up = None if when_dead is None else _follow_up_of(kind, when_dead)
         self.signature = signature_of(kind, fn, batch)
+        if replay not in (None, *REPLAYS):
+            raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
+        if not isinstance(steps, bool | None):
+            raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
+        self.replay, self.steps = replay, steps
+        self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
         self._keys = with_braces({"unique_key": unique_key, **self.more})
         try:
@@ -222,6 +241,11 @@ class Handler(BoundHandler[P]):
     def model(self) -> type[BaseModel]:
         """The pydantic model of the payload: its fields are the parameters without the Job."""
         return self.signature.model
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether its replay is strict, by its own word or by the supervisor's setting."""
+        return (self.replay or usual()) == "strict"
 
     @property
     def settled(self) -> dict[str, str | int]:

@@ -51,6 +51,7 @@ from supervisor.model.options import (
     DEFAULT_QUEUE,
     DeclaredOptions,
 )
+from supervisor.model.replay import Replay
 from supervisor.model.retry_on import RetryOn
 from supervisor.model.return_values import DEFAULT_MAX_BYTES
 
@@ -102,6 +103,9 @@ def handler(
     needs: str | Iterable[str] | None = None,
     rehearse: bool = False,
     when_dead: Handler[...] | None = None,
+    replay: Replay | None = None,
+    version: int | None = None,
+    steps: bool | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
@@ -155,6 +159,13 @@ def handler(
         when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended
             it. It takes an `Ended` (docs/endings.md). This applies from the first start of a supervisor that declares
             it, also while none runs.
+        replay: With "strict", its branches and time limits go through `job`, and nothing is guessed or patched for
+            it. With "inferred", it may make steps in any task or thread (docs/durable.md). None means the
+            supervisor's setting.
+        version: The version of its code, from 1. Raise it when its steps change. `job.version` says which version has
+            begun a job, and a worker with an older one leaves that job to others.
+        steps: False says that it makes no step, although it takes a `Job`: then nothing is patched for it. True says
+            that it does, with a `Job` that it gets in another way than by a parameter.
         more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
             key applies to jobs that get the key by `.at(concurrency_key=...)`.
 
@@ -194,6 +205,9 @@ def handler(
             needs=needs,
             rehearse=rehearse,
             when_dead=when_dead,
+            replay=replay,
+            version=version,
+            steps=steps,
         )
         _register(made)
         return made

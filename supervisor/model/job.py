@@ -30,10 +30,11 @@ from supervisor.model.steps import FIND_AFTER_S, Series
 from supervisor.model.streams import MAIN, StreamWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Coroutine, Sequence
+    from collections.abc import Awaitable, Coroutine, Iterable, Sequence
     from uuid import UUID
 
     from supervisor.model.backoff import Backoff, BackoffFunction
+    from supervisor.model.branches import Branch, TimeLimit
     from supervisor.model.connections import AsyncConn, SyncConn
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
@@ -121,6 +122,13 @@ class Steps(Protocol):
     ) -> Any: ...
     def stream(self, name: str) -> StreamWriter: ...
     def series(self, *, for_parent: bool) -> Series: ...
+    def spawn(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
+    ) -> Branch: ...
+    def wait_all(self, branches: Iterable[Branch], *, return_exceptions: bool) -> Any: ...
+    def wait_first(self, branches: Iterable[Branch]) -> Any: ...
+    def timeout(self, duration: Seconds, item: Item | None) -> TimeLimit: ...
+    def version(self) -> int: ...
 
 
 Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
@@ -601,6 +609,59 @@ class Job:
             JobsFailed: Some are dead or cancelled, or a result is gone. If that is not caught, the job is dead.
         """
         return self._steps(name, formerly).gather(name, jobs, item)
+
+    def spawn(
+        self, name: str, function: Callable[..., Any], *args: object, item: Item | None = None, limit: int | None = None
+    ) -> Branch:
+        """Start `function(*args)` as a branch, and return at once. It is a task, or in a plain handler a thread.
+
+        The function is code like the handler's own: each run calls it, and its effects belong into steps. It may be a
+        call of `job`, as in `job.spawn("approval", job.wait_for, signal)`.
+
+        When the handler returns, its branches go on until they end or wait, and those that wait are cancelled. If one
+        has raised an error for which nothing has waited, the attempt fails with that.
+
+        Args:
+            name: Names the branch in all runs. If it is used again, each use is a branch of its own.
+            item: What it is for, as in `step`. Then a loop may start its branches in any order.
+            limit: How many branches of this name the caller runs at a time. The others start in turn.
+        """
+        return self._steps().spawn(name, function, args, item, limit)
+
+    def wait_all(self, branches: Iterable[Branch], *, return_exceptions: bool = False) -> Any:
+        """Go on when all *branches* have ended, and return their results in order. Await it in an `async def` handler.
+
+        The first error is raised at once, and the other branches go on. With *return_exceptions*, errors are in the
+        list instead.
+        """
+        return self._steps().wait_all(branches, return_exceptions=return_exceptions)
+
+    def wait_first(self, branches: Iterable[Branch]) -> Any:
+        """Go on when one of *branches* has ended, and return that `Branch`. Await it in an `async def` handler.
+
+        It is the one that has ended first, and the same in each run. The others go on unless you cancel them.
+        """
+        return self._steps().wait_first(branches)
+
+    def timeout(self, duration: Seconds, *, item: Item | None = None) -> TimeLimit:
+        """Limit the time of a block, its waits included: `async with job.timeout(60):`, or `with` in a plain handler.
+
+        When the time has passed, the block is interrupted in the call of `job` that it is in, or else in its next
+        one. So it ends at the same line in each run. Branches that it has spawned are cancelled. In a plain handler, a
+        step that has begun is finished first. Give `step` a `timeout` to limit that. *item* is as in `step`.
+
+        Raises:
+            TimeoutError: At the end of the block, if it was interrupted.
+        """
+        return self._steps().timeout(duration, item)
+
+    @property
+    def version(self) -> int:
+        """The `version` of the handler that has stored this job's first step; 1 if that had none.
+
+        A job without a stored step has the present one, also after `restart`.
+        """
+        return self._steps().version()
 
     def restart(self, /, **arguments: object) -> NoReturn:
         """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.

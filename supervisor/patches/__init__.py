@@ -23,7 +23,13 @@ from types import ModuleType
 from typing import Any, Final
 
 VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
-_OF_ENGINE: Final[tuple[str, ...]] = ()
+_OF_ENGINE: Final = tuple(
+    f"supervisor.durable.inferred.{name}"
+    for name in (
+        *("blocked_threads", "branch_states", "branch_tasks", "branch_threads"),
+        *("items", "leftovers", "local_classes", "locks", "time_limits"),
+    )
+)
 """The modules outside of this folder that declare a patch. They are all in `supervisor.durable.inferred`."""
 
 Probe = Callable[[], bool | Awaitable[bool]]

@@ -36,7 +36,7 @@ RULES: Final = {
     "order": Rule(
         "problem",
         "would begin a step that comes instead of a stored one, or before it",
-        "give a renamed step formerly=. Keep older jobs on their old way, also for a signal, by job.created_at",
+        "give a renamed step formerly=. Keep older jobs on their old way, also for a signal, by job.version",
     ),
     "error": Rule(
         "problem",
@@ -59,6 +59,7 @@ RULES: Final = {
         "could not be judged, because release 0.2.0 has begun an agent in them",
         "keep the agent's name, its tools and the steps after it as they are until these jobs are done",
     ),
+    "strict": Rule("warning", "would not do as strict", 'change that line, or give the handler replay="inferred"'),
     "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
 }

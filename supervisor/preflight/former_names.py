@@ -9,15 +9,13 @@ functions of the application that it names.
 from __future__ import annotations
 
 import ast
-import inspect
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache
-from types import FunctionType
 from typing import Any, Final
 
-from supervisor.durable.inferred.libraries import is_library
 from supervisor.preflight.findings import Misfit
+from supervisor.preflight.sources import sources_of
 
 _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))
 
@@ -27,8 +25,8 @@ def shared_name(function: Callable[..., Any]) -> Misfit | None:
     """The finding for a handler in which two such steps would share what is stored under one name."""
     users: defaultdict[str, set[str]] = defaultdict(set)
     oldest: dict[str, str] = {}
-    for call in _calls(function):
-        if isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
+    for call in (node for _, tree in sources_of(function) for node in ast.walk(tree)):
+        if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
             given = {one.arg: one.value for one in call.keywords}
             for name in _texts(call.args[0] if call.args else given.get("name")):
                 formers = _texts(given.get("formerly"))
@@ -40,28 +38,6 @@ def shared_name(function: Callable[..., Any]) -> Misfit | None:
         if len({oldest.get(name, name) for name in names}) > 1:
             return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored!r}")
     return None
-
-
-def _calls(function: Callable[..., Any]) -> Iterator[ast.Call]:
-    package = str(getattr(function, "__module__", "")).partition(".")[0]
-    left: list[Any] = [function]
-    read = set()
-    while left:
-        one = left.pop()
-        one = inspect.unwrap(one) if type(one) is FunctionType else None
-        if type(one) is not FunctionType or one in read or is_library(one.__globals__, package):
-            continue
-        read.add(one)
-        try:
-            source = inspect.getsource(one)
-            tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
-        except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
-            continue
-        for node in ast.walk(tree):
-            if isinstance(node, ast.Call):
-                yield node
-            elif isinstance(node, ast.Name):
-                left.append(one.__globals__.get(node.id))
 
 
 def _texts(node: ast.expr | None) -> list[str]:

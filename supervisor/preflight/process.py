@@ -29,9 +29,11 @@ from supervisor.db.schema import expected_release
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
+from supervisor.model.replay import use as use_replay
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.preflight.former_names import shared_name
 from supervisor.preflight.replay import MOST_S, Replay
+from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import refuse_outside_calls
 from supervisor.rehearsal.process import read_only
@@ -64,6 +66,7 @@ def main() -> None:
 def _check(asked: dict[str, Any], answers: IO[str]) -> None:
     schema, share = asked["schema"], preflight_sql.Share(*asked["share"])
     encryption.use(asked["keys"])
+    use_replay(asked["replay"])
     with operator_sql.connect(
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
@@ -77,6 +80,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         logging.disable()
         gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
+            _say(answers, _of_handlers().document())
             _say(answers, _of_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
         with loops.runner() if used is conn else nullcontext() as runner:
@@ -86,6 +90,14 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
                 _say(answers, _of_jobs(page, runner).document())
             _say(answers, {"done": True})
             os._exit(0)
+
+
+def _of_handlers() -> Findings:
+    findings = Findings()
+    for handler in dict.fromkeys(registry().values()):
+        for reason in why_not_strict(handler) if handler.is_strict else ():
+            findings.add("handlers", handler.kind, Misfit("strict", reason), [])
+    return findings
 
 
 def _of_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:

@@ -167,6 +167,11 @@ class Fields(BaseSettings):
         (),
         says="none",
     )
+    replay: Literal["inferred", "strict"] = _setting(
+        "How [jobs of many steps](durable.md) are replayed, unless their handler has `replay=`. "
+        "It also applies in tests.",
+        "inferred",
+    )
     queues: Queues = _setting(
         "Queues to work on, with their weights: `critical*4,default*2,bulk`. `*` stands for all other queues.",
         (QueueWeight(ALL_QUEUES, 1),),

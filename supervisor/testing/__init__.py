@@ -4,6 +4,7 @@
     assert_enqueued(conn, "email.welcome", {"user_id": 7})
     drain(conn)                                           runs the due jobs, in the caller's transaction
     survives(conn, fulfil.new_job(order_id=7))            a durable job ends the same, wherever its process dies
+    why_not_strict(fulfil)                                the lines to change for replay="strict"
     provide(http, FakeClient())                           handlers get this instead of what a start hook makes
 
 `pytest_plugins = ["supervisor.testing.pytest"]` adds fixtures with a PostgreSQL that comes with the package.
@@ -18,6 +19,7 @@ record (run.py); the statements (supervisor/db/queries/testing.py); the page for
 from supervisor.inline.due_jobs import drain
 from supervisor.inline.hooks import provide
 from supervisor.inline.ran import Ran
+from supervisor.preflight.strictness import why_not_strict
 from supervisor.testing.assertions import EnqueuedJob, assert_enqueued
 from supervisor.testing.run import run, run_async, run_job, run_job_async
 from supervisor.testing.survives import survives
@@ -33,4 +35,5 @@ __all__ = [
     "run_job",
     "run_job_async",
     "survives",
+    "why_not_strict",
 ]

@@ -17,9 +17,10 @@ from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.calls.transaction import Block, writes_of_caller
 from supervisor.durable.host import Store
 from supervisor.durable.inferred.root import InferredRoot
+from supervisor.durable.root import Root
 from supervisor.model.handler import Handler
 from supervisor.model.job import JobTransaction, Lend
-from supervisor.worker.frameworks import atomic_blocks
+from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
 from supervisor.worker.step_limits import StepLimits
@@ -79,6 +80,10 @@ class Offers:
         assert isinstance(run, Run)
         return self.step_limits.until(run, deadline)
 
+    def thread_ends(self) -> None:
+        """Give Django's connections of this thread back."""
+        give_back_connections()
+
     def open_connections(self) -> set[object]:
         """The connections of Django on which the handler has entered `atomic()` in this thread."""
         return {block[0] for block in atomic_blocks() if block not in self.outer_blocks}
@@ -94,7 +99,8 @@ class WorkerRunServices:
     def __init__(self, run: Run, offers: Offers) -> None:
         self._run = run
         self._offers = offers
-        self.root = run.root = InferredRoot(run, offers)
+        strict = run.handler is not None and run.handler.is_strict
+        self.root = run.root = (Root if strict else InferredRoot)(run, offers)
 
     def cancelled(self) -> bool:
         """Whether the run was asked to stop, or the step that the caller is in has used up its time."""

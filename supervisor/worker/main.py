@@ -33,6 +33,7 @@ from typing import Final
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
+from supervisor.durable.inferred.watch import around_start_hooks
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
@@ -224,7 +225,9 @@ class Worker:
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
-        if (leaves := await self._start_hooks.call(self._channel.send)) is not None:
+        with around_start_hooks(self._handlers):
+            leaves = await self._start_hooks.call(self._channel.send)
+        if leaves is not None:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
             self._executor.adopt_context()

@@ -113,6 +113,7 @@ class RunMetrics:
 
     def step_ended(self, run: host.Run, kind: str, outcome: str) -> None:
         """Record the end of a step of *run*: done or failed. Any thread may call this."""
+        assert isinstance(run, Run)
         if outcome == "done":
             self._board.progress(run.entry)
         self._steps(kind, outcome).inc()

@@ -13,11 +13,7 @@ from supervisor.settings import Settings
 
 PACKAGE = Path(patches.__file__).parents[1]
 DECLARED = (PACKAGE / "patches", PACKAGE / "durable" / "inferred")
-PENDING = (
-    "django/nesting.py",
-    "durable/branches/ending.py",
-    "durable/values/stored_classes.py",
-)
+PENDING = ("django/nesting.py",)
 LOOKS = {
     *("_getframe", "_current_frames", "currentframe", "walk_stack", "extract_stack", "getouterframes", "get_stack"),
     *("f_back", "f_locals", "f_globals", "f_lasti", "cr_frame", "gi_frame", "ag_frame", "settrace", "setprofile"),

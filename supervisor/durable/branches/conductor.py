@@ -20,6 +20,7 @@ Elsewhere: matching and order (journal/journal.py); a run that has caught up (pr
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from collections.abc import Awaitable, Sequence
@@ -39,6 +40,7 @@ from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.numbered import refuse_under_time_limit
+from supervisor.durable.journal.versions import code_of_version, version_of
 from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Outcome
@@ -53,6 +55,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_FOR_OTHERS: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
 _IDLE_S: Final = (0.001, 0.05)
 
 log = get_logger("worker")
@@ -63,6 +66,8 @@ class Conductor:
 
     journal: Journal
     loaded = False
+    begun_by: int | None = None
+    """The version of the handler that has begun the job, if that is not the present one."""
     halted: BaseException | None = None
     """Why nothing begins any more. The run ends with it."""
     closing = False
@@ -116,9 +121,17 @@ class Conductor:
             journal.count = max([journal.count, *(one.place for one in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
+        assert self.run.handler is not None
+        own = self.run.handler.version or 1
+        if steps and (begun := version_of(steps) or own) != own:
+            self.begun_by = begun
+            if begun > own:
+                log.warning("job.newer_version", version=begun, handler_version=own, did="leaves it to a newer worker")
+                self.leave(_FOR_OTHERS)
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> Journal:
-        return Journal(self.tree, steps, "v1")
+        assert self.run.handler is not None
+        return Journal(self.tree, steps, code_of_version(self.run.handler.version or 1, strict=True))
 
     # ---- parts that a handler without branches, waits and failures never needs
 
@@ -195,6 +208,11 @@ class Conductor:
         """Return one of *calls* when it is delivered, or when its function may run."""
         self.pending.asked += calls
         return await self._turn(*calls)
+
+    def post(self, event: Event) -> None:
+        """Let *event* happen in its turn."""
+        self.pending.asked.append(event)
+        self.poke()
 
     async def end(self, call: Call) -> None:
         """The function of *call* has ended. Return when its outcome is stored, and it is its turn."""
@@ -386,11 +404,11 @@ class Conductor:
         """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
         asked, self.pending.asked = self.pending.asked, []
         for call in asked:
-            if call.is_action:
+            if call.is_action or (isinstance(call, Hold) and call.ready_at == math.inf):
                 self.halt(InvalidStep(self.run.job.kind, call.name, "job.transaction() has ended the job before it"))
             else:
                 self.deliver(call)
-        self.unwinding.let_pass(self.tree.others)
+        self.unwinding.let_pass(one for one in self.tree.others if not one.is_spawned)
         if self.closing:
             self.halt(Closed())
         elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch
@@ -435,11 +453,14 @@ class Conductor:
 
     def _hold(self, call: Hold) -> bool:
         """Keep the branch of *call* waiting. True if it goes on at once."""
+        self.pending.held.append(call)
         return False
 
     async def _release(self) -> bool:
-        """Let a branch go on that `_hold` has kept, if it may."""
-        return False
+        """Interrupt branches, or let one go on that `_hold` has kept. Say whether that has happened."""
+        if self.pending.interruptions.land(self.cancel):
+            return True
+        return (call := self.pending.take_held()) is not None and await self.hand(call)
 
     def _check_repeated(self, call: Call) -> None:
         """Raise Unsure if the stored outcome that *call* is about to get may be that of another one."""
@@ -472,6 +493,8 @@ class Conductor:
             self.cancel(call)  # the handler has ended, and a task that it has left behind must not take this
             return True
         self.deliver(call)
+        if call.waits or isinstance(call, Hold):
+            await self.rest.thread_reacts(call)
         return True
 
     async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:

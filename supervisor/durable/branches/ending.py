@@ -47,7 +47,14 @@ log = get_logger("worker")
 def is_over(steps: WorkerSteps) -> bool:
     """Whether a handler that has returned has left nothing to do."""
     conductor = steps.conductor
-    if not conductor.quiet or conductor.journal.wanted is not None or conductor.tree.threads or conductor.outliving:
+    if (
+        not conductor.quiet
+        or conductor.journal.wanted is not None
+        or conductor.tree.has_cut_threads
+        or conductor.outliving
+    ):
+        return False
+    if steps.unread_error() is not None:
         return False
     return steps.restarts_with is None and steps.unawaited.error(at_the_end=True) is None
 
@@ -67,6 +74,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         conductor.halt(error)
     await _until_still(conductor)
     ends = conductor.halted
+    if isinstance(ends, Closed) and (unread := steps.unread_error()) is not None and not is_wait(unread):
+        ends = error = conductor.halted = unread
     if run.stop_reason is not None and not isinstance(ends, Closed):
         run.leaves = None
         ends = error if error is not None and not is_wait(error) else asyncio.CancelledError()
@@ -96,8 +105,10 @@ async def _until_still(conductor: Conductor) -> None:
         if not conductor.unwinding.begun:
             since = time.monotonic()
         hurry = time.monotonic() - since > _OTHERS_S
-        left = any(one.durable or one.pool or (one.belongs and not hurry) for one in list(tree.others))
-        if conductor.task is None and not (left or conductor.running or conductor.outliving or tree.threads):
+        left = any(
+            one.durable or (one.pool and not one.background) or (one.belongs and not hurry) for one in list(tree.others)
+        )
+        if conductor.task is None and not (left or conductor.running or conductor.outliving or tree.has_cut_threads):
             return
         try:
             if conductor.task is not None:
@@ -190,15 +201,9 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
             return True
         if not isinstance(call, Timer) and not _follows_from(branch.error, call.error):
             return True
-        if _is_unread(branch.error) if branch.task is None else not branch.joins or branch.joins & joins:
+        if branch.drops_error(joins):
             return False
     return True
-
-
-def _is_unread(error: BaseException) -> bool:
-    """Whether the *error* of a thread has not been raised again by `result()`."""
-    top = error.__traceback__
-    return top is None or top.tb_frame.f_globals.get("__name__") in ("concurrent.futures.thread", "threading")
 
 
 def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:

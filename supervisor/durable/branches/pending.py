@@ -6,10 +6,12 @@ Elsewhere: when they go on (conductor.py, replay.py); those whose outcome an ear
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from typing import TYPE_CHECKING
 
-from supervisor.durable.journal.call import CANCELLED, Call
+from supervisor.durable.branches.interruptions import Interruptions
+from supervisor.durable.journal.call import CANCELLED, Call, Hold
 
 if TYPE_CHECKING:
     from supervisor.durable.journal.journal import Journal
@@ -33,11 +35,21 @@ class Pending:
         """With an outcome that has no place in the order yet."""
         self.fresh: deque[Call] = deque()
         """With an outcome that has got its place in this run."""
+        self.held: list[Hold] = []
+        """Waiting for the ends of branches."""
+        self.interruptions = Interruptions()
         self.stale = False
         """Whether some of them were cancelled since `tidy`."""
 
     def __bool__(self) -> bool:
-        return any((self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh))
+        calls = (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.held)
+        return any(calls) or bool(self.interruptions)
+
+    def take_held(self) -> Hold | None:
+        """Remove and return a held call that may go on."""
+        if (call := next((one for one in self.held if one.ready_at < math.inf), None)) is not None:
+            self.held.remove(call)
+        return call
 
     def sort(self, call: Call, journal: Journal) -> None:
         """Put *call* where its stored step says."""
@@ -75,4 +87,5 @@ class Pending:
             self.stale = False
             for calls in (self.loose, self.ready, self.tentative, self.dropped, self.ended):
                 calls[:] = [call for call in calls if call.cancelled_at is None]
+            self.held = [call for call in self.held if call.cancelled_at is None]
             self.fresh = deque(call for call in self.fresh if call.cancelled_at is None)

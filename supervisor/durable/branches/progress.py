@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.durable.journal.call import Unsure
+from supervisor.durable.journal.call import Event, Unsure
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from supervisor.durable.branches.conductor import Conductor
     from supervisor.durable.journal.call import Call
 
-_AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
+AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
 
 
 class Closed(Waiting):
@@ -35,12 +35,15 @@ class Progress:
         """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
         of = self._of
         pending, waits = of.pending, of.waits
+        if any(isinstance(call, Event) for call in pending.ended):  # first: it may cancel what would begin now
+            ended, pending.ended = pending.ended, []
+            return await of.order(ended)
         pending.ready += [*pending.tentative, *waits.pauses_over()]
         pending.tentative = []
         calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
         runs = any(not call.waits for call in calls)
         if of.store.draining() and (runs or (waits.paused and not of.running)):
-            return of.leave(_AT_ONCE)
+            return of.leave(AT_ONCE)
         starting: list[Call] = []
         admits = bool(calls) and (not runs or of.store.holds())
         if admits:
@@ -80,7 +83,7 @@ class Progress:
         if not (closes or of.pending.dropped or waits.are_long):
             return False
         if not of.rest.all_rest(sleeps=not closes, timers=not closes):
-            return of.store.draining() and bool(waits.open) and of.leave(_AT_ONCE)
+            return of.store.draining() and bool(waits.open) and of.leave(AT_ONCE)
         if closes:
             for call in [*waits.open, *waits.timers]:
                 of.cancel(call)

@@ -17,6 +17,8 @@ from supervisor.durable.host import Run
 from supervisor.durable.journal.call import Call
 from supervisor.runtime.log import get_logger
 
+THREAD_S: Final = 0.25
+"""How long a run waits for a thread to do what it can do at once."""
 _WARN_S: Final = 10.0
 _TURNS: Final = 4
 """So many turns of the event loop pass between the end of a task and the return of three nested gathers."""
@@ -52,6 +54,13 @@ class Rest:
             quiet = quiet + 1 if tree.moves == moves else 0
             if quiet >= (_TURNS if tree.others or tree.root.task else 1):
                 return
+
+    async def thread_reacts(self, call: Call) -> None:
+        """Do the same for the thread that has got *call*. So the branch whose wait was over first wins a race."""
+        branch, until = call.receiver, time.monotonic() + THREAD_S
+        if branch is not None and branch.task is None and any(one.is_spawned for one in list(self._tree.others)):
+            while branch.call is None and not branch.ended and time.monotonic() < until:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
 
     def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
         """Whether all branches rest. The arguments are for a run that knows the *sleeps* and *timers* of asyncio."""

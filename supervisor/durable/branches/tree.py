@@ -8,7 +8,7 @@ get the item of another one. Then the two exchange their `Lineage`, and each goe
 
 Always true: no two branches of a run have the same lineage.
 
-Elsewhere: how branches are noticed (inferred/watch.py); whether one can go on by itself (inferred/branch_states.py).
+Elsewhere: how branches are noticed (calls/spawn.py, inferred/watch.py); whether one can go on by itself (rest.py).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 STRANGER: Final = "/?"
-"""In the name of a branch that was not started in a way that inferred/watch.py notices."""
+"""In the name of a branch that was not started in a way that the patches notice."""
 
 _LONGEST_NAME: Final = 120
 
@@ -93,7 +93,7 @@ class Branch:
     error: BaseException | None = None
     """What its function has raised."""
     joins: frozenset[object] = frozenset()
-    """The callbacks by which others have got that error. Tasks of one gather or task group share theirs."""
+    """By what others have waited for that error. The branches of one `wait_all` or task group share this."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
     knows_job = False
@@ -106,8 +106,10 @@ class Branch:
     """The name of its function."""
     ordinal = 1
     """Which start of its function it is for its parent."""
-    waiters = 0
-    """How many branches wait for it through `job`."""
+    is_spawned = False
+    """Whether `job.spawn` has started it."""
+    latest: Call | None = None
+    """The last call of such a branch."""
     ended = False
     began_at = ended_at = 0
     """By the count of `Tree.moves`."""
@@ -127,8 +129,12 @@ class Branch:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether another branch waits for its end."""
-        return self.waiters > 0
+        """Whether another branch waits for its end, and not through `job`."""
+        return False
+
+    def drops_error(self, joins: set[object]) -> bool:
+        """Whether nobody has got its error, or only one of these *joins*, which have raised another one."""
+        return not self.joins or not self.joins.isdisjoint(joins)
 
     @property
     def function_names(self) -> tuple[str, ...]:
@@ -186,18 +192,19 @@ class Tree:
         """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
         self.asking: set[int] = set()
         """The threads that wait for the conductor. They rest only once it has their call."""
-        self.threads: set[Future[Any]] = set()
-        """What the functions of steps do in threads."""
+        self.threads: dict[Future[Any], Call] = {}
+        """What the functions of steps have given to pools of threads."""
         self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
-    def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True) -> Branch:
+    def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True, ordinal: int = 0) -> Branch:
         """Note that *parent* starts a branch.
 
         Args:
             label: A slash, and its name or that of its function.
             mark: Tells it from its siblings, if they do not start in a fixed order.
+            ordinal: Which use of both it is, if the caller has counted that.
         """
-        ordinal = parent.lineage.use(f" {label}{mark}")
+        ordinal = ordinal or parent.lineage.use(f" {label}{mark}")
         name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
@@ -216,6 +223,16 @@ class Tree:
             self._spare[branch.lineage.name] = branch.lineage
         self.others.pop(branch, None)
         branch.ended_at = self.moves = self.moves + 1
+
+    @property
+    def has_cut_threads(self) -> bool:
+        """Whether a thread works for a step that was cut short. The threads of other steps are meant to stay."""
+        return bool(self.threads) and any(call.was_cut_short for call in list(self.threads.values()))
+
+    @property
+    def in_handler(self) -> bool:
+        """Whether the handler runs, and not its middleware."""
+        return self.root_key is not None and not self.over
 
     @property
     def alone(self) -> bool:

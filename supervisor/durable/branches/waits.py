@@ -1,4 +1,4 @@
-"""What a run waits for: times, signals, messages, gathered jobs, time limits of asyncio, and pauses between tries.
+"""What a run waits for: times, signals, messages, gathered jobs, time limits, and pauses between tries.
 
 While other branches keep the job in its worker, these waits end in place: the database is asked when a time has come,
 and a few times a second for all others.
@@ -113,8 +113,11 @@ class Waits:
                 found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
         now = time.monotonic()
         found += [(call, WaitAnswer("failed", None, now - call.due, None)) for call in self.timers if call.due <= now]
-        over = []
+        over: list[Call] = []
         for call, answer in sorted(found, key=lambda one: -(one[1].ago_s or 0.0)):
+            if call.kind == "message" and over and call.branch.is_spawned:  # it may have lost a race to those
+                self._look_at = 0.0
+                break
             state, value = answer.ends or "", answer.value
             if call.jobs is not None and call in self.open:
                 ended = await self._store.gathered(self._run, call.stored.name, call.stored.number)
@@ -163,10 +166,11 @@ class Waits:
 
     async def hand_over(self) -> bool:
         """Make sure that the database wakes the job for just these waits. False if it had to be told first."""
-        calls = [*self.open, *self.timers]
+        timers = [call for call in self.timers if isinstance(call, Timer) and call.outlasts_run]
+        calls = [*self.open, *timers]
         if self._told.issuperset(calls):
             return True
-        for call in self.timers:
+        for call in timers:
             if call.step is None:
                 self._journal.begin(call)
             call.for_s = max(0.0, call.due - time.monotonic())

@@ -13,12 +13,13 @@ import inspect
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running
 from supervisor.durable.calls.missing_await import Unawaited
+from supervisor.durable.journal.arguments import data_of
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
 from supervisor.durable.journal.journal import item_text
 from supervisor.durable.journal.keys import Use
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from supervisor.durable.host import Host
 
 _COUNTING: Final = threading.Lock()
+T = TypeVar("T")
+
 _BREATH: Final = 200
 """A run that only reads its steps lets other jobs use the event loop after so many."""
 
@@ -61,6 +64,8 @@ class UserCall:
 
 class Caller:
     """Makes the calls of one run."""
+
+    _cut_off: str | None = None
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         self.conductor = conductor
@@ -185,13 +190,23 @@ class Caller:
         return call
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
-        return digest_of(self.run.job.id, args, None, key)
+        return digest_of(self.run.job.id, data_of(args), None, key)
+
+    def branch_for(self, name: str) -> Branch:
+        """The branch of the caller, who asks for *name*. Refuses a place at which no call may be made."""
+        self._check_place(name)
+        return self._branch(name)
 
     def _check_place(self, name: str) -> None:
         outer = inside_step.get()
         if isinstance(outer, Call) and outer.branch.tree is self._tree:
             self.refuse(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
-        if self._tree.over and self._branch(name) is not self._tree.root:
+        if self._cut_off is not None:
+            reason = "asyncio has cancelled it, which a later run would not repeat"
+            self.refuse(self._cut_off, f"{reason}. Write `async with job.timeout(seconds):`, or `branch.cancel()`")
+        if self.run.handler is not None and self.run.handler.steps is False and self._tree.in_handler:
+            self.refuse(name, "its handler says `steps=False`: remove that option")
+        if self._tree.over and self._tree.root_key not in (None, here()):
             log.error(
                 "step.too_late",
                 step=name,
@@ -214,14 +229,20 @@ class Caller:
 
     def _stranger(self, name: str, key: object) -> Branch:
         """The branch of the task or thread *key*, which the run does not know."""
-        self.refuse(name, "it is called in a task or a thread that `job` has not started")
+        line = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
+        self.refuse(
+            name,
+            "it is called in a task or a thread that `job` has not started. Write "
+            f"`{'await ' * (self._tree.loop is not None)}{line}`, or for a time limit `with job.timeout(seconds):`",
+        )
+
+    def _cancelled(self, call: Call) -> None:
+        """The task that waits for *call* was cancelled. That may end the attempt, but no call may follow from it."""
+        if not call.interrupted and self.conductor.halted is None and self.run.stop_reason is None:
+            self._cut_off = call.label
 
     def _receives(self, call: Call) -> None:
         """A branch begins to wait for *call*."""
-
-    def unnoticed_messages(self) -> list[Call]:
-        """The messages that came to a branch at which the handler has not looked since."""
-        return []
 
     def refuse(self, name: str, reason: str) -> NoReturn:
         """Halt the run, and raise InvalidStep."""
@@ -248,6 +269,14 @@ class Caller:
     def _awaits_early(self) -> bool:
         """Whether the caller is middleware before an async handler."""
         return self._tree.root_key is None and self.run.handler is not None and self.run.handler.is_async
+
+    def at_conductor(self, change: Callable[[], T]) -> T:
+        """Call *change* on the event loop of the conductor. A thread waits for that."""
+
+        async def there() -> T:
+            return change()
+
+        return change() if self._on_loop() else self.conductor.finish(there())
 
     def _drive(self, call: Call, procedure: Procedure) -> Any:
         if not self._on_loop():
@@ -280,9 +309,14 @@ class Caller:
         self.unawaited.begun(call)
         receiver = call.receiver = self._branch(call.name)
         receiver.becomes_durable()
+        if receiver.is_spawned:
+            receiver.latest = call
         self._receives(call)
         try:
             return (yield from procedure)
+        except asyncio.CancelledError:
+            self._cancelled(call)
+            raise
         finally:
             if call not in self.conductor.running:  # else the block of a transaction runs now
                 receiver.call = None

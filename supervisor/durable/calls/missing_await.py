@@ -4,7 +4,7 @@ Its coroutine never begins. That shows when the branch that asked for it throws 
 
 Always true: a coroutine that was left behind by an error or a cancellation does not count.
 
-Elsewhere: a task that is cancelled before it begins (inferred/watch.py).
+Elsewhere: a task that is cancelled before it begins (inferred/branch_tasks.py).
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.client.inheriting import with_inherited
 from supervisor.durable.calls import gather, undo
+from supervisor.durable.calls.branching import Branching
 from supervisor.durable.calls.chance import NOW, Chance
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 _LOOK_S: Final = 0.002
 
 
-class WorkerSteps(Chance):
+class WorkerSteps(Branching, Chance):
     """The steps of one run."""
 
     # ---- what a handler calls
@@ -185,6 +186,14 @@ class WorkerSteps(Chance):
         """Refuse: only a guess says what the tasks of a library wait for."""
         self.refuse("agent", 'it makes steps in tasks of its own: give its handler `replay="inferred"`')
 
+    def version(self) -> int:
+        """The version of the handler that has begun the job."""
+        assert self.run.handler is not None
+        own = self.run.handler.version or 1
+        if own > 1 and not self.conductor.loaded:
+            self.refuse("version", "it is known only once the handler has begun: read job.version there")
+        return self.conductor.begun_by or own
+
     # ---- the end of the job in a transaction of the handler
 
     async def others_ended(self) -> None:
@@ -212,6 +221,7 @@ class WorkerSteps(Chance):
             raise asyncio.CancelledError if self._on_loop() and not self._tree.alone else Waiting
         if (missing := self.unawaited.error(at_the_end=True)) is not None:
             self.refuse(missing.step, missing.reason)
+        self._check_branches_ended()
         if not conductor.loaded:
             return
         # A wait in the background ends with the job. One that the handler waits for does not.

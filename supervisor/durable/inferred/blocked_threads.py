@@ -1,8 +1,19 @@
-"""Ends the threads of a halted run that wait for each other: at a queue, an event or a future."""
+"""Ends the threads of a halted run that wait for each other: at a queue, an event or a future.
+
+Changes: raises an exception in such a thread by `PyThreadState_SetAsyncExc`, and takes it from the waiters of its
+`Condition`.
+
+For: handlers with steps that are not strict.
+
+Why: the thread that would wake it has ended, because the job leaves its worker.
+
+Without it: such a thread holds its job until the job's `timeout`. Use `job.spawn` and `job.wait_all`.
+"""
 
 from __future__ import annotations
 
 import ctypes
+import threading
 import time
 from typing import Any, Final
 
@@ -11,8 +22,11 @@ from supervisor.durable.branches.tree import Branch, Tree
 from supervisor.durable.host import Run
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.model.steps import Waiting
+from supervisor.patches import Patch
 
 _CLEANS_UP_S: Final = 1.0
+
+patch = Patch(__name__)
 
 
 class InferredUnwinding(Unwinding):
@@ -32,7 +46,7 @@ class InferredUnwinding(Unwinding):
         alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
         # The handler may wait for any of its threads, in a `finally`.
         had_others = bool(self._tree.others or self._freed)
-        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others else []
+        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others and patch.on else []
 
     def free_threads(self) -> None:
         """End the threads that wait for others without a time limit: those others are being ended."""
@@ -59,3 +73,8 @@ def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
         return True
     finally:
         condition.release()
+
+
+@patch.probe
+def _has_what_it_needs() -> bool:
+    return hasattr(ctypes.pythonapi, "PyThreadState_SetAsyncExc") and hasattr(threading.Condition(), "_waiters")

@@ -4,6 +4,15 @@ A branch rests if it is in a step or a wait, or if it waits for other branches: 
 a queue. It is busy if it computes, sleeps, or waits for the network or for another job. Python does not say what a task
 or a thread waits for, so this reads it from the stack.
 
+Changes: nothing. It reads the stacks of branches, their bytecode, and private fields of futures, locks and pools.
+
+For: handlers with steps that are not strict.
+
+Why: a job may leave its worker only when all of its branches wait.
+
+Without it: a branch that waits at a lock, a queue or a task group counts as busy, and keeps its job in the worker for
+up to ten minutes.
+
 Always true: whatever is not known to rest is busy. That mistake keeps a job in its worker for a while. The other one
 would leave a branch behind.
 
@@ -27,14 +36,15 @@ from typing import Any, Final
 
 from supervisor.durable.branches.tree import Branch, Tree, lineages_of
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.patches import Patch
 from supervisor.patches.stacks import awaited_chain, coroutine_frames, current_frames, frame_of
 
-TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
+_TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
 _LOCKS: Final = "supervisor.durable.inferred.locks"
 _MEETINGS: Final = {
     "asyncio.locks": ("",),
     _LOCKS: ("",),
-    TIME_LIMITS: ("",),
+    _TIME_LIMITS: ("",),
     "asyncio.queues": ("",),
     "asyncio.taskgroups": ("",),
     "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),
@@ -49,11 +59,15 @@ _IN_THREAD: Final = "run_sync_in_worker_thread"
 _TURNS: Final = ("Lock.acquire", "Semaphore.acquire")
 
 
+patch = Patch(__name__)
+
+
 class BranchStates:
     """The branches of a run at this moment. Use it on the event loop, without an `await` in between."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
+        self._looks = patch.on
 
     @cached_property
     def _all(self) -> list[Branch]:
@@ -144,7 +158,7 @@ class BranchStates:
 
     def _stack(self, branch: Branch) -> list[FrameType]:
         """The frames of *branch*, the innermost last."""
-        if branch.task is not None:
+        if branch.task is not None and self._looks:
             return coroutine_frames(branch.coroutine)
         innermost = self._frames.get(branch.thread or 0)
         return [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
@@ -161,16 +175,17 @@ class BranchStates:
             return self._lent_threads <= sum(one.is_stranger for one in self._all)
         if not stack or not _is_meeting(stack[-1]):
             return False
+        name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
+        for_tasks = name in ("_wait", "wait_for", "_cancel_and_wait")
+        waited = (local["fs"] if name == "_wait" else [local["fut"]]) if for_tasks else ()
+        if for_tasks and all(one.done() or self._of_the_run(one) for one in waited):
+            return True
         caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
         if caller is not None and is_library(caller.f_globals, self._tree.package):
             return str(caller.f_globals["__name__"]).partition(".")[0] in _AMONG_THEMSELVES
-        name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
         if name in _TURNS:  # other jobs may share it
             return id(local["self"]) in self._held
-        if name in ("_wait", "wait_for", "_cancel_and_wait"):
-            waited = local["fs"] if name == "_wait" else [local["fut"]]
-            return all(one.done() or self._of_the_run(one) for one in waited)
-        return True
+        return not for_tasks
 
     def _of_the_run(self, future: Any) -> bool:
         """Whether only branches can complete *future*."""
@@ -225,7 +240,7 @@ class BranchStates:
 
     @cached_property
     def _frames(self) -> dict[int, FrameType]:
-        return current_frames()
+        return current_frames() if self._looks else {}
 
     @cached_property
     def _threads(self) -> set[int | None]:
@@ -275,3 +290,13 @@ def _entered(link: Any) -> Iterator[Any]:
     inner = frame_of(getattr(link, "cr_await", None))
     entering = inner.f_locals.get("self") if inner is not None and inner.f_code.co_name == "__aenter__" else None
     yield from (one for one in found if one is not entering)
+
+
+@patch.probe
+async def _knows_a_wait() -> bool:
+    task = asyncio.Task((event := asyncio.Event()).wait())
+    await asyncio.sleep(0)
+    frames = coroutine_frames(task.get_coro())
+    event.set()
+    await task
+    return bool(frames) and _is_meeting(frames[-1])

@@ -19,7 +19,7 @@ import math
 import time
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from supervisor.durable.branches.rest import Rest
+from supervisor.durable.branches.rest import THREAD_S, Rest
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.inferred.branch_states import BranchStates, awaits_thread
 from supervisor.runtime.log import get_logger
@@ -36,7 +36,6 @@ LONG_S = 600.0
 _BACK_S: Final = (60.0, 3600.0)
 _MOST_HELD_S: Final = 60.0
 """For how long, in all, a run holds stored outcomes back."""
-_THREAD_S: Final = 0.25
 
 log = get_logger("worker")
 
@@ -76,13 +75,13 @@ class InferredRest(Rest):
 
     async def thread_passed(self, call: Call) -> None:
         """Let the thread of *call* take its lock, or begin to wait for it, before another one does."""
-        until = time.monotonic() + _THREAD_S
+        until = time.monotonic() + THREAD_S
         while time.monotonic() < until and BranchStates(self._tree).goes_to_lock(call.branch):  # noqa: ASYNC110
             await asyncio.sleep(0.001)
 
     async def thread_ended(self, call: Call) -> None:
         """Let the thread of *call* end, and let its parent notice that, before another one ends."""
-        until, branch = time.monotonic() + _THREAD_S, call.branch
+        until, branch = time.monotonic() + THREAD_S, call.branch
         parent = branch.parent
         while time.monotonic() < until:
             await asyncio.sleep(0.001)
@@ -125,7 +124,7 @@ class InferredRest(Rest):
             return False
         states, since = BranchStates(self._tree), max(self._since, self._rang)
         for branch in states.busy():
-            if not locks and now - since > _THREAD_S and states.at_plain_lock(branch):
+            if not locks and now - since > THREAD_S and states.at_plain_lock(branch):
                 continue
             if now - since < min(SHORT_S, (self._run.deadline - since) / 2):
                 return False

@@ -27,7 +27,7 @@ from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of, text_of
 def is_same_code(stored: str, code: str) -> bool:
     """Whether a step with the digest *stored* is of the present *code*."""
     stored = stored.removesuffix(OUT_OF_TURN)
-    return code.startswith(stored) or stored[12:] == code[12:18]
+    return code.startswith(stored) or "" != stored[12:] == code[12:18]
 
 
 @lru_cache(1024)

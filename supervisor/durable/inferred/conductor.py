@@ -10,8 +10,10 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.interruptions import Interruption
 from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.inferred.blocked_threads import InferredUnwinding
+from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
 from supervisor.durable.inferred.code_digest import code_of
 from supervisor.durable.inferred.holds import AtLimit, AtLock, Queue
@@ -19,6 +21,7 @@ from supervisor.durable.inferred.matching import InferredJournal
 from supervisor.durable.inferred.pool_keys import PoolKeys
 from supervisor.durable.inferred.stuck import Stuck
 from supervisor.durable.journal.call import BranchEnd, Call, Hold, Timer
+from supervisor.durable.journal.versions import code_of_version
 
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
@@ -36,7 +39,9 @@ class InferredConductor(Conductor):
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
         assert self.run.handler is not None
-        return InferredJournal(self.tree, steps, code_of(self.run.handler.fn))
+        version = self.run.handler.version
+        code = code_of(self.run.handler.fn) if version is None else code_of_version(version, strict=False)
+        return InferredJournal(self.tree, steps, code, self.tree.blind)
 
     def _open(self, rows: Sequence[StoredStep]) -> None:
         super()._open(rows)
@@ -79,13 +84,26 @@ class InferredConductor(Conductor):
     def _hold(self, call: Hold) -> bool:
         if isinstance(call, AtLock):
             self._at_locks.add(call)
-        elif isinstance(call, AtLimit) and not call.is_late:
+        elif not isinstance(call, AtLimit):
+            super()._hold(call)
+        elif not call.is_late:
             self.deliver(call)
         return call.delivered
 
     async def _release(self) -> bool:
+        if any(map(self._interrupt_tasks, self.pending.interruptions.waiting())):
+            return True
         passes = self._at_locks.take_due(self.journal) if self._at_locks else None
         return await (super()._release() if passes is None else self.hand(passes))
+
+    def _interrupt_tasks(self, interruption: Interruption) -> bool:
+        """Cancel a branch that rests outside of a call, because it waits for tasks that `job` has not started."""
+        branch = interruption.branch
+        if branch.task is None or branch.call is not None or not BranchStates(self.tree).rests(branch):
+            return False
+        interruption.tried.append(stand_in := Hold(branch))
+        self.cancel(stand_in)
+        return branch.task.cancel()
 
     def cancel(self, call: Call) -> None:
         """The handler no longer waits for *call*."""

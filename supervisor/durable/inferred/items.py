@@ -4,6 +4,14 @@ If the workers of a pool get other items in a later run, only their variables te
 call has a digest of these: in each function of the application that leads to it, the variables of the loops around
 it, what was taken from a queue, and the parameters that may be ids.
 
+Changes: nothing. It reads the variables and the bytecode of the functions that have made the call.
+
+For: handlers with steps that are not strict.
+
+Why: a handler that gives no `item=` does not say what the call is for.
+
+Without it: the workers of a pool may take each other's waits and transactions. Give these `item=`.
+
 Always true: this digest only chooses among calls that could take a stored step without it too, or stops the job.
 
 Elsewhere: digests (journal/origin.py); how they are compared (journal/journal.py).
@@ -22,17 +30,20 @@ from uuid import UUID
 
 from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.journal.origin import NO_DIGEST, digest_of
+from supervisor.patches import Patch
 
 _IDS: Final = (str, int, UUID, Enum)
 _LOOPS: Final = ("FOR_ITER", "GET_ANEXT")
 _TAKES: Final = ("get", "get_nowait", "pop", "popleft")
 _OURS: Final = tuple(f"supervisor.{name}." for name in ("durable", "worker", "inline", "testing", "model"))
 
+patch = Patch(__name__)
+
 
 def digest_of_item(salt: int, package: str) -> str:
     """The digest for a call that the caller is about to make. *package* is that of the handler."""
     values: list[object] = []
-    for frame in _frames(package):
+    for frame in _frames(package) if patch.on else ():
         code, local = frame.f_code, frame.f_locals
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         values += [local[name] for name in parameters if isinstance(local.get(name), _IDS)]
@@ -79,3 +90,8 @@ def _stored(steps: list[dis.Instruction], lines: list[int]) -> Iterator[str]:
             yield from names[: one.opname.count("STORE")]
         elif (begun and one.opname != "UNPACK_SEQUENCE") or line > lines[0]:
             return
+
+
+@patch.probe
+def _finds_a_variable() -> bool:
+    return "item" in dict(_item_variables(compile("def f(all):\n for item in all: f()", "", "exec").co_consts[0]))

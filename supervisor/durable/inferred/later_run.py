@@ -6,7 +6,7 @@ steps before it lets such a thing happen. A run without stored steps remembers i
 Always true: a handler without steps never gets a conductor. Its first run sends no statement for this, and a later run
 one at most.
 
-Elsewhere: where this is asked (watch.py, locks.py, time_limits.py, timers.py).
+Elsewhere: where this is asked (branch_tasks.py, branch_threads.py, locks.py, time_limits.py, timers.py).
 """
 
 from __future__ import annotations

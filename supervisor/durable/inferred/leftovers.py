@@ -3,6 +3,14 @@
 A handler that has asked for no step ends when it returns, whatever tasks it has left. It must not pay for waiting, so
 only such a branch holds it. One that is overlooked is told at its step that it is too late (calls/steps.py).
 
+Changes: nothing. It reads the bytecode and the variables of such a branch.
+
+For: handlers that take a `Job` and are not strict.
+
+Why: the first step of a job may come from a task that its handler does not wait for.
+
+Without it: that step does not run, and the log says `step.too_late`.
+
 Elsewhere: what then becomes of the branch (branches/ending.py).
 """
 
@@ -14,14 +22,18 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import pairwise
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType, MemberDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.model.job import Job
+from supervisor.patches import Patch
 
 _ASKS: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "wait_for", "wait_for_first", "gather"))
 _MOST_FUNCTIONS: Final = 200
+
+patch = Patch(__name__)
 
 
 class _Reading(NamedTuple):
@@ -34,7 +46,7 @@ class _Reading(NamedTuple):
 
 def heads_for_a_step(branch: Branch) -> bool:
     """Whether the function of *branch*, or one of the application that it mentions, asks a job for a step."""
-    if not branch.own:
+    if not branch.own or not patch.on:
         return False
     frame = getattr(branch.coroutine, "cr_frame", None)
     left = [*_functions(branch.function)] if frame is None else [(frame.f_code, frame.f_globals, frame.f_locals)]
@@ -45,9 +57,13 @@ def heads_for_a_step(branch: Branch) -> bool:
             continue
         read.add(code)
         names, asked = _reading(code)
-        if any(branch.knows_job or "job" in one for one in asked if not inspect.ismodule(variables.get(one))):
-            return True
         known = [*variables.values(), *(module[name] for name in names if name in module)]
+        for name in asked:
+            values = [one for one in (variables.get(name), *_attributes(known, frozenset([name]))) if one is not None]
+            if any(type(one) in (Job, property, MemberDescriptorType) for one in values):
+                return True
+            if not values and (branch.knows_job or "job" in name):  # it gets its value later
+                return True
         left += [function for one in (*known, *_attributes(known, names)) for function in _functions(one)]
     return False
 
@@ -87,3 +103,8 @@ def _functions(one: object) -> Iterator[tuple[CodeType, Mapping[str, Any], Mappi
         yield from _functions(vars(one).get("__wrapped__"))
     for argument in given:  # asyncio.to_thread passes its function so
         yield from _functions(argument)
+
+
+@patch.probe
+def _finds_a_step() -> bool:
+    return "job" in _reading((lambda job: job.step("probe", int)).__code__).asked

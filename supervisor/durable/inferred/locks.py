@@ -3,8 +3,13 @@
 That order need not be stored: a branch that got the lock first has also asked for its next step first. So a branch
 waits in front of the lock until the run has come to that step.
 
-Python has no hook for this, so `acquire` is wrapped, when the first later run begins. `threading.Lock` cannot be
-wrapped.
+Changes: `acquire` of `asyncio.Lock`, `asyncio.Semaphore` and `threading.Semaphore`. `threading.Lock` cannot be wrapped.
+
+For: handlers with steps that are not strict.
+
+Why: Python has no hook for locks.
+
+Without it: branches may pass in another order, and the job may stop for that. Give their steps `item=`.
 
 Always true: this only delays a branch, and only until its run has caught up or is stuck. Memory allows that too.
 
@@ -17,20 +22,24 @@ import asyncio
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from functools import cache, wraps
+from functools import wraps
 from types import FrameType
 from typing import Any, Final
 
 from supervisor.durable.inferred.holds import AtLock
 from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.inferred.tree import WatchedBranch, outside_of_steps
+from supervisor.patches import Patch
 
 _BETWEEN: Final = ("asyncio.locks", "contextlib")
 
+patch = Patch(__name__)
 
-@cache
+
 def watch_locks() -> None:
     """Let branches wait for their turn from now on."""
+    if not patch.apply():
+        return
     for kind in (asyncio.Lock, asyncio.Semaphore):
         kind.acquire = _for_tasks(kind.acquire)  # type: ignore[method-assign, assignment]
     acquire = _for_threads(threading.Semaphore.acquire)
@@ -74,3 +83,10 @@ def _asking() -> WatchedBranch | None:
     while frame is not None and frame.f_globals.get("__name__") in _BETWEEN:
         frame = frame.f_back
     return None if frame is None or is_library(frame.f_globals, branch.tree.package) else branch
+
+
+@patch.probe
+async def _still_lock() -> bool:
+    wrapped = all(hasattr(kind.acquire, "__wrapped__") for kind in (asyncio.Lock, threading.Semaphore))
+    await asyncio.Lock().acquire()
+    return wrapped and threading.Semaphore().acquire()

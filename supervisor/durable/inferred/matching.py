@@ -20,6 +20,7 @@ from supervisor.db.queries.steps import Identity, StoredStep
 from supervisor.durable.branches.tree import Tree, lineages_of, upwards
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.code_digest import is_same_code
+from supervisor.durable.inferred.marks import BlindSpots
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
 from supervisor.durable.journal.origin import (
@@ -38,8 +39,9 @@ _ORDINALS: Final = re.compile(r"#\d+")
 class InferredJournal(Journal):
     """See the module."""
 
-    def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
+    def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str, blind: BlindSpots) -> None:
         super().__init__(tree, steps, code)
+        self._blind = blind
         self.out_of_turn = False
         """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
@@ -93,6 +95,37 @@ class InferredJournal(Journal):
         if (entry := self._by_origin.get((name, TIMER, timer.turn))) is not None:
             return entry.origin.digest != timer.digest
         return self.has_numbered_left or any(name in lineages_of(one.origin.branch) for one in self.to_come())
+
+    def _take(self, call: Call, entry: Entry) -> bool:
+        is_guess = (
+            call.is_action and entry.item is None and any(mark in entry.origin.branch for mark in self._blind.marks)
+        )
+        if is_guess and is_partial(call.digest) and self._has_unequal_twin(entry):
+            raise Unsure(
+                entry.step,
+                "`as_completed` starts its tasks in any order, and their arguments do not show which stored step is "
+                "whose. Give the step `item=`, or give `as_completed` a list",
+            )
+        if (
+            self._blind.sets
+            and call.kind == "step"
+            and entry.item is None
+            and not likeness(call.digest, entry.origin.digest)
+        ):
+            raise Unsure(
+                entry.step,
+                "its arguments have changed, and with the application's task factory `asyncio.wait` gives its sets in "
+                "another order in each run. Use `job.spawn` and `job.wait_first`",
+            )
+        return super()._take(call, entry)
+
+    def _has_unequal_twin(self, entry: Entry) -> bool:
+        """Whether another branch has a step that looks like *entry*, and has another outcome."""
+        step, origin = entry.step, entry.origin
+        return any(
+            one.origin[:2] == origin[:2] and (one.step.state, one.step.value) != (step.state, step.value)
+            for one in self._by_arguments[_arguments(entry.name, origin.digest)]
+        )
 
     def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
         """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""

@@ -10,9 +10,7 @@ from collections.abc import Awaitable
 from supervisor.durable.inferred.conductor import InferredConductor
 from supervisor.durable.inferred.later_run import EarlierRuns
 from supervisor.durable.inferred.leftovers import heads_for_a_step
-from supervisor.durable.inferred.locks import watch_locks
 from supervisor.durable.inferred.steps import InferredSteps
-from supervisor.durable.inferred.time_limits import watch_passed_limits, watch_time_limits
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
 from supervisor.durable.root import Root
@@ -31,17 +29,20 @@ class InferredRoot(Root):
 
     def _begin(self) -> None:
         tree = self._tree
-        watch(tree.loop)
-        if tree.loop is not None:
-            watch_passed_limits()
+        if self._run.handler is not None and self._run.handler.expects_steps:
+            tree.watched = True
+            watch(tree.loop)
         if self._run.job.token > 1 and tree.earlier is None:
             tree.earlier = EarlierRuns(self._run, tree, self._host.steps, lambda: self.steps)
-            watch_locks()
-            watch_time_limits()
+
+    @property
+    def _may_leave_tasks(self) -> bool:
+        return bool(self._tree.others) and self._steps is None
 
     def _expect_steps(self) -> None:
         """Make the run durable if a branch is on its way to a step."""
-        if any(map(heads_for_a_step, list(self._tree.others))):
+        if self._steps is None and any(map(heads_for_a_step, list(self._tree.others))):
+            self._tree.expects_step = True
             _ = self.steps
 
     def _reading(self) -> Awaitable[None] | None:

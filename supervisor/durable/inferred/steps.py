@@ -8,15 +8,21 @@ from __future__ import annotations
 from typing import Any
 
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.tree import STRANGER, Branch
+from supervisor.durable.branches.progress import AT_ONCE
+from supervisor.durable.branches.tree import STRANGER, Branch, upwards
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.host import Host
+from supervisor.durable.inferred import branch_tasks, branch_threads
+from supervisor.durable.inferred.branch_tasks import MessageTask
 from supervisor.durable.inferred.items import digest_of_item
+from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.series import WorkerSeries, asking
 from supervisor.durable.inferred.transaction_block import TransactionBlock
-from supervisor.durable.inferred.watch import MessageTask
+from supervisor.durable.inferred.tree import WatchedTree
+from supervisor.durable.inferred.watch import watch
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.durable.journal.origin import digest_of
+from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.options import MAX_TIMEOUT_S
@@ -24,6 +30,9 @@ from supervisor.model.options import MAX_TIMEOUT_S
 
 class InferredSteps(WorkerSteps):
     """See the module."""
+
+    _tree: WatchedTree
+    _watched_late = False
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         super().__init__(conductor, host)
@@ -53,17 +62,43 @@ class InferredSteps(WorkerSteps):
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of(self.run.job.id, args, function, key)
 
+    def _branch(self, name: str) -> Branch:
+        tree, handler = self._tree, self.run.handler
+        if not tree.watched and tree.in_handler and handler is not None and handler.steps is None:
+            # It takes no Job, but has got one, as from a middleware. So it is watched from now on.
+            self._watched_late = tree.watched = handler.expects_steps = True
+            watch(tree.loop)
+        return super()._branch(name)
+
     def _stranger(self, name: str, key: object) -> Branch:
         tree = self._tree
+        if not (branch_threads if isinstance(key, int) else branch_tasks).patch.on:
+            return super()._stranger(name, key)
+        if self._watched_late:  # the next run notices it
+            self.conductor.leave(AT_ONCE)
         if key not in self._strangers:  # it was not started in a way that the patches notice
             self._strangers[key] = stranger = tree.spawn(tree.root, STRANGER)
             stranger.is_stranger = True
             del tree.others[stranger]
         return self._strangers[key]
 
+    def _cancelled(self, call: Call) -> None:
+        """Later runs repeat that."""
+
     def _receives(self, call: Call) -> None:
         if call.receiver is not None and call.receiver.is_stranger:
             self._tree.others[call.receiver] = None
+        if (dormant := self._tree.dormant) and not call.in_series and self._on_loop():
+            for timer in [one for one in dormant if one.branch in upwards(call.receiver)]:
+                dormant.pop(timer)()
+
+    def error_of(self, call: Call) -> BaseException:
+        """What the failed *call* raises. Its class may be one that the handler has defined in this run."""
+        outer = callers_variables.set(variables_in)
+        try:
+            return super().error_of(call)
+        finally:
+            callers_variables.reset(outer)
 
     def _wait(self, call: Call) -> Procedure:
         value = yield from super()._wait(call)

@@ -1,15 +1,14 @@
-"""Lets a time limit of asyncio end in each run as it did in the first one, where the loop's timers do not see to that.
+"""Lets a time limit of asyncio count the waits of its job, and end in each run as it did in the first one.
 
-    Timeout.reschedule   sets no timer if the time has passed already
-    wait_for             does the same, and does not even begin its coroutine
-    Timeout.__aexit__    a limit that has fired in an earlier run fires again, however soon its block ends this time
+Changes: the event loop's `call_at` or `call_later`. For limits whose time has passed before they begin, also
+`Timeout.reschedule`, and `wait_for` in each module that has imported it. `Timeout.__aexit__` lets a limit fire again,
+however soon its block ends this time.
 
-The first two are what a later run does with a deadline that was ahead in an earlier one. Python has no hooks for any
-of the three, so they are wrapped: the first two when the first async handler with a `Job` runs, the last one when the
-first later run begins. `wait`, and `wait_for` before Python 3.12, need no care at their ends: they wait for tasks,
-whose ends have their turns.
+For: handlers that take a `Job` and are not strict.
 
-Elsewhere: the limit itself (timers.py); those that have time left (watch.py).
+Why: asyncio has no hook for its time limits, and a timer does not outlive its run.
+
+Without it: such a limit counts for one run, and a later run does not know that it has fired. Use `job.timeout`.
 """
 
 from __future__ import annotations
@@ -17,20 +16,78 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
+import time
 from collections.abc import Callable, Coroutine
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.durable.inferred.busy_branches import Alarm
+from supervisor.durable.inferred.callers import by_application
 from supervisor.durable.inferred.holds import AtLimit
-from supervisor.durable.inferred.timers import LoopTimer, NoTime
-from supervisor.durable.inferred.tree import WatchedTree, outside_of_steps
-from supervisor.durable.inferred.watch import by_application
+from supervisor.durable.inferred.marks import name_of
+from supervisor.durable.inferred.timers import LibraryTimer, LoopTimer, NoTime
+from supervisor.durable.inferred.tree import WatchedTree, as_handler, outside_of_steps
+from supervisor.patches import Patch
 
 if TYPE_CHECKING:
     from supervisor.durable.inferred.conductor import InferredConductor
 
 _SOON_S: Final = 1e-9
+_LIMITS: Final = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout"})
+"""The functions by which asyncio ends a wait whose time has passed."""
+_WAKES: Final = "_set_result_unless_cancelled"
+"""The one by which it ends a sleep."""
+_MOST_ALARMS: Final = 64
+_OTHER_LIMITS: Final = ("_timeout", "_on_timeout")
+"""Those of anyio and async-timeout. The job stays in its worker for these, whoever has set them."""
+
+patch = Patch(__name__)
+
+
+def watch_time_limits(loop: asyncio.AbstractEventLoop) -> None:
+    """Notice the time limits on *loop* from now on."""
+    name = "call_at" if isinstance(loop, asyncio.BaseEventLoop) else "call_later"  # the other one calls this one
+    if isinstance(getattr(loop, name), _Timers) or not patch.on:
+        return
+    setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
+    if patch.apply():
+        _watch_passed_limits()
+        _watch_ends()
+
+
+@patch.probe
+async def _notices_a_limit() -> bool:
+    with as_handler() as tree:
+        async with asyncio.timeout(60):
+            await asyncio.sleep(0)
+            return bool(tree.timers or tree.dormant)
+
+
+class _Timers:
+    """Stands for `call_at` or `call_later` of an event loop. *zero* returns the argument that means "now"."""
+
+    def __init__(self, before: Callable[..., asyncio.TimerHandle], zero: Callable[[], float]) -> None:
+        self._before = before
+        self._zero = zero
+
+    def __call__(self, *given: Any, **options: Any) -> Any:
+        branch = outside_of_steps()
+        if branch is None or len(given) < 2 or not isinstance(given[0], int | float):
+            return self._before(*given, **options)
+        when, callback, *args = given
+        tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
+        name, own = name_of(callback, "__name__"), by_application(branch)
+        if name in _LIMITS and name_of(callback, "__module__").startswith("asyncio."):
+            timer = (LoopTimer if own else LibraryTimer)(branch, seconds, partial(callback, *args))
+            timer.set(self._before(when, timer.passed, **options))
+            return timer
+        handle = self._before(*given, **options)
+        if own or (branch.own and name in _OTHER_LIMITS):
+            tree.alarms.append(Alarm(now + seconds, handle, name == _WAKES))
+            if len(tree.alarms) % _MOST_ALARMS == 0:
+                tree.alarms[:] = [one for one in tree.alarms if one.is_set(now)]
+        return handle
 
 
 async def _of_later_run(tree: WatchedTree) -> InferredConductor | None:
@@ -45,19 +102,19 @@ async def _of_later_run(tree: WatchedTree) -> InferredConductor | None:
 # ---- limits that begin without time
 
 
-@cache
-def watch_passed_limits() -> None:
+def _watch_passed_limits() -> None:
     """Make a LoopTimer of such a limit from now on."""
     reschedule = asyncio.Timeout.reschedule
 
     @wraps(reschedule)
     def watched(limit: Any, when: float | None) -> None:
         reschedule(limit, when)
-        if when is None or type(limit._timeout_handler) is LoopTimer:
+        if when is None or isinstance(limit._timeout_handler, LoopTimer):
             return
-        if (branch := outside_of_steps()) is not None and by_application(branch):
+        if (branch := outside_of_steps()) is not None:
+            kind = LoopTimer if by_application(branch) else LibraryTimer
             limit._timeout_handler.cancel()
-            timer = limit._timeout_handler = LoopTimer(branch, 0.0, limit._on_timeout)
+            timer = limit._timeout_handler = kind(branch, 0.0, limit._on_timeout)
             timer.set(asyncio.get_running_loop().call_soon(timer.passed))
 
     asyncio.Timeout.reschedule = watched  # type: ignore[method-assign, assignment]
@@ -130,15 +187,14 @@ def _end(over: asyncio.Future[None], _: object = None) -> None:
 # ---- the end of a block
 
 
-@cache
-def watch_time_limits() -> None:
+def _watch_ends() -> None:
     """Let blocks wait for their time limits from now on."""
     leave = asyncio.Timeout.__aexit__
 
     @wraps(leave)
     async def in_turn(limit: Any, kind: Any, error: Any, trace: Any) -> None:
         timer = limit._timeout_handler
-        if type(timer) is LoopTimer and error is None and not timer.delivered:
+        if isinstance(timer, LoopTimer) and timer.is_awake and error is None and not timer.delivered:
             try:
                 await _until_decided(timer)
             except asyncio.CancelledError as cancelled:

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any
 
+from supervisor import compatibility
 from supervisor.durable.inferred.tree import WatchedBranch
-from supervisor.durable.journal.call import Timer
+from supervisor.durable.journal.call import TIMERS_PER_CALL, Timer
 from supervisor.durable.journal.origin import NO_DIGEST
 
 
@@ -20,12 +21,21 @@ class LoopTimer(Timer):
 
     branch: WatchedBranch
     handle: asyncio.Handle
+    is_awake = True
+    """Whether it is the journal's."""
     _source_traceback = None  # asyncio's call_later reads it
 
     def __init__(self, branch: WatchedBranch, for_s: float, fire: Callable[[], Any]) -> None:
         super().__init__(branch, for_s)
         self._fire = fire
         self._context = copy_context()
+
+    @property
+    def outlasts_run(self) -> bool:
+        """In programs of release 0.2.0 it limits each run."""
+        conductor = self.branch.tree.conductor
+        assert conductor is not None
+        return self.has_row or not compatibility.keeps("timeout_around_wait", conductor.run.job.kind)
 
     def set(self, handle: asyncio.Handle) -> None:
         """Let it run. *handle* is the loop's promise to call `passed`."""
@@ -64,6 +74,36 @@ class LoopTimer(Timer):
             self.branch.in_time_at = self.branch.lineage.calls
         if tree.timers.pop(self, self) is self and conductor is not None:
             conductor.cancel(self)
+
+
+class LibraryTimer(LoopTimer):
+    """A limit that installed code has set. It is a plain timer, unless the handler makes a call under it."""
+
+    is_awake = False
+
+    def count(self) -> None:
+        """Take no turn yet: a library sets other limits in each run."""
+        self.lineage = self.branch.lineage
+        self.turn = self.lineage.calls * TIMERS_PER_CALL + TIMERS_PER_CALL // 2
+
+    def set(self, handle: asyncio.Handle) -> None:
+        """Let it run."""
+        self.handle, self.branch.tree.dormant[self] = handle, self._wake
+
+    def _wake(self) -> None:
+        self.is_awake = True
+        self.turn += self.lineage.use(f" {self.name} {self.turn}")
+        super().set(self.handle)
+
+    def passed(self) -> None:
+        """The time has passed."""
+        self.branch.tree.dormant.pop(self, None)
+        super().passed() if self.is_awake else self._fire()
+
+    def cancel(self) -> None:
+        """The limit no longer applies."""
+        self.branch.tree.dormant.pop(self, None)
+        super().cancel() if self.is_awake else self.handle.cancel()
 
 
 class NoTime(LoopTimer):

@@ -9,11 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.durable.branches.tree import Branch, Tree, here, running
 from supervisor.durable.inferred.first_run import Early
+from supervisor.durable.inferred.marks import BlindSpots, Marks, label_of, name_of
+from supervisor.durable.journal.call import Timer
 from supervisor.model.job import Job
 
 if TYPE_CHECKING:
@@ -32,15 +36,41 @@ def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
     return branch if branch.tree.watched and not branch.tree.over else None
 
 
+@contextmanager
+def as_handler() -> Iterator[WatchedTree]:
+    """For probes: in the block, the patches take this package for the code of a handler."""
+    tree, key = WatchedTree("supervisor", 0), here()
+    tree.watched, running[key] = True, tree.root
+    tree.root.task = key if isinstance(key, asyncio.Task) else None
+    try:
+        yield tree
+    finally:
+        del running[key]
+
+
 class WatchedBranch(Branch):
     """A branch of a `WatchedTree`."""
 
     tree: WatchedTree
+    starts: WatchedBranch | None = None
+    """The branch whose task it is making."""
+
+    @property
+    def belongs(self) -> bool:
+        """Whether it ends with the run. None does if a step was only expected, and has not come."""
+        return super().belongs and (self.tree.root.durable or not self.tree.expects_step)
 
     @property
     def is_awaited(self) -> bool:
-        """Whether something waits for its end, apart from the callback of watch.py."""
-        return self.waiters > 0 or self.pool is not None or len(self.callbacks) > 1
+        """Whether something waits for its end, apart from the callback of branch_tasks.py."""
+        return self.pool is not None or len(self.callbacks) > 1
+
+    def drops_error(self, joins: set[object]) -> bool:
+        """The error of a thread is dropped if `result()` has not raised it again."""
+        if self.task is not None or self.is_spawned or self.error is None:
+            return super().drops_error(joins)
+        top = self.error.__traceback__
+        return top is None or top.tb_frame.f_globals.get("__name__") in ("concurrent.futures.thread", "threading")
 
     @property
     def callbacks(self) -> list[object]:
@@ -63,8 +93,10 @@ class WatchedTree(Tree):
 
     branch_class = WatchedBranch
     strayed = False
-    watched = True
+    watched = False
     """Whether the patches act on it."""
+    expects_step = False
+    """Whether its handler has returned without a step, and a branch seems to be on its way to one."""
     conductor: InferredConductor | None = None
     earlier: EarlierRuns | None = None
     """None in the first run of a job."""
@@ -73,14 +105,22 @@ class WatchedTree(Tree):
 
     def __init__(self, package: str, job_id: int) -> None:
         super().__init__(package, job_id)
+        self.blind = BlindSpots()
         self.alarms: list[Alarm] = []
+        self.dormant: dict[Timer, Callable[[], None]] = {}
+        """The time limits that libraries have set, each with what hands it to the journal."""
+
+    @cached_property
+    def marks(self) -> Marks:
+        """Names the tasks of `as_completed`."""
+        return Marks(self.blind)
 
     def notice(
-        self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: str = ""
+        self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: tuple[str, int] = ("", 0)
     ) -> WatchedBranch:
         """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
-        branch = self.spawn(parent, "/" + str(getattr(function, "__name__", "")).replace(" ", ""), mark, own=own)
-        inner = "<" in str(getattr(function, "__qualname__", ""))
+        branch = self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1])
+        inner = "<" in name_of(function, "__qualname__")
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         return cast("WatchedBranch", branch)
 

@@ -29,7 +29,7 @@ BRANCH_END: Final = BRANCH_END_STEP
 CANCELLED: Final = 0
 """The `seen` of a step that the handler has cancelled."""
 
-_TIMERS_PER_CALL: Final = 1000
+TIMERS_PER_CALL: Final = 1000
 
 
 Procedure: TypeAlias = Generator[Any, Any, Any]
@@ -63,6 +63,8 @@ class Call:
     """What it is for, if the handler has said so."""
     use = 0
     """Which use of its name for that item it is, in all branches together."""
+    interrupted = False
+    """Whether `job.timeout` or `Branch.cancel` has tried to end it."""
     in_series = False
     """Whether a library has made it for `branch` (inferred/series.py)."""
 
@@ -157,6 +159,12 @@ class Call:
         return self.step
 
     @property
+    def was_cut_short(self) -> bool:
+        """Whether a cancellation or a time limit may have ended a try of its function."""
+        timed_out = isinstance(self.error, TimeoutError) or (self.limit_at < math.inf and self.stored.failures > 0)
+        return timed_out or self.cancelled_at is not None
+
+    @property
     def label(self) -> str:
         """Its name as operators write it."""
         return self.name if self.step is None else label_of(self.step)
@@ -184,10 +192,15 @@ class Timer(Event):
         self.for_s = for_s
         self.receiver = branch
 
+    @property
+    def outlasts_run(self) -> bool:
+        """Whether it goes on counting when the job leaves its worker."""
+        return True
+
     def count(self) -> None:
         """Take a turn after the branch's latest call. Code between the steps may set more limits in another run."""
         self.lineage = lineage = self.branch.lineage
-        first = lineage.calls * _TIMERS_PER_CALL
+        first = lineage.calls * TIMERS_PER_CALL
         self.turn = lineage.uses[TIMER] = max(first, lineage.uses.get(TIMER, 0)) + 1
 
     def uncount(self) -> None:
@@ -204,14 +217,19 @@ class BranchEnd(Call):
 
 
 class Hold(Call):
-    """A branch of a later run that waits until it may go on. Nothing is stored about it."""
+    """A branch that waits until it may go on. Nothing is stored about it."""
+
+    @property
+    def ready_at(self) -> float:
+        """Since when it may go on, by `Interruptions.tick`. Infinite if it may not."""
+        return 0
 
     def __init__(self, branch: Branch) -> None:
         super().__init__(branch, "hold", "branch")
         self.receiver = branch
 
     def count(self) -> None:
-        """Take no turn: the first run does not make this call."""
+        """Take no turn: not each run makes this call."""
         self.lineage = self.branch.lineage
 
 

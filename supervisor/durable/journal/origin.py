@@ -24,6 +24,7 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
+from supervisor.durable.values import stored_classes
 from supervisor.model.job import Job
 
 NO_DIGEST: Final = "-"
@@ -79,13 +80,16 @@ def digest_of(
         salt: With another one, equal values give another digest.
         key: The step's own key. It is left out, because it follows from the origin.
     """
+    bound: list[Any] = []
     if _PLAIN.issuperset(map(type, args)):
         first = _part(salt, repr(args) if args else "", key)
     else:
         first = _part(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
-    if function is None or (type(function) is FunctionType and not (function.__closure__ or function.__defaults__)):
+        bound = writer.private
+    if function is not None and (type(function) is not FunctionType or function.__closure__ or function.__defaults__):
+        bound += _bound(function)
+    if not bound:
         return f"{first}.."
-    bound = _bound(function)
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
     return ".".join([first, *(_part(salt, _Writer().write(each) if each else "", key) for each in both)])
 
@@ -148,7 +152,8 @@ def tell_apart(one: str, other: str) -> bool:
 
 def mark_of(args: Iterable[object]) -> str:
     """A short digest of the arguments of a branch, for its name."""
-    return "~" + hash_of(_Writer().write([one for one in args if not isinstance(one, list | set)]))[:8]
+    shown = [one for one in args if not issubclass(type(one), list | set)]
+    return "~" + hash_of(_Writer(mappings=False).write(shown))[:8]
 
 
 def state_of(value: object) -> str:
@@ -184,9 +189,19 @@ def _bound(function: Callable[..., Any]) -> list[Any]:
 
 
 class _Writer:
-    """Writes values as text, up to a limit of size. With *by_id*, an object that has an id is known by that alone."""
+    """Writes values as text, up to a limit of size.
 
-    def __init__(self, *, by_id: bool = True) -> None:
+    Args:
+        by_id: An object that has an id is known by that alone.
+        mappings: Whether to read those that are no dicts. That runs their code.
+
+    Attributes:
+        private: The private data of the values that have shown nothing, such as a URL.
+    """
+
+    def __init__(self, *, by_id: bool = True, mappings: bool = True) -> None:
+        self.private: list[Any] = []
+        self._mappings = mappings
         self._by_id = by_id
         self._left = _MOST_VALUES
         self.partly = False
@@ -205,8 +220,9 @@ class _Writer:
             return f"[{len(value)}:{','.join(inner(one) for one in value[: max(0, self._left)])}]"
         if issubclass(kind, set | frozenset):
             return f"{{{','.join(sorted(_Writer().write(one, depth + 1) for one in value))}}}"
-        if issubclass(kind, Mapping):
-            keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in list(value.items())), key=_first)
+        if issubclass(kind, Mapping if self._mappings else dict):
+            pairs = list(value.items() if self._mappings else dict.items(value))
+            keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in pairs), key=_first)
             return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
         if issubclass(kind, _FUTURES) and value.done() and not value.cancelled():
             # `exception()` of a task would keep Python from logging an error that nobody has read.
@@ -215,6 +231,9 @@ class _Writer:
             return str(value.__qualname__)
         attributes = _attributes(value, by_id=self._by_id)
         self.partly = self.partly or not attributes
+        if not attributes and isinstance(kind.__hash__, FunctionType):  # it is a value, and does not change
+            state = sorted(stored_classes.state_of(value).items(), key=_first)
+            self.private += [one for name, one in state if issubclass(type(one), _FIXED) and "hash" not in name]
         return f"{kind.__name__}{inner(attributes)}"
 
 

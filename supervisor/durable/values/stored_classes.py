@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from types import BuiltinFunctionType, MemberDescriptorType
 from typing import Any, Final
 
 MADE_UP: Final = "_supervisor_stand_in"
 """In the namespace of each class that only stands in for another of the same name."""
+
+callers_variables: Final[ContextVar[Callable[[str], Iterator[Any]] | None]] = ContextVar("variables", default=None)
+"""Where to look first for a class that a function of this module has defined."""
 
 _NO_STATE: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
 
@@ -43,12 +47,8 @@ def _candidates(name: str, root: type) -> Iterator[Any]:
     """Yield what may be the class, the likeliest first."""
     module, _, path = name.partition(":")
     if "<locals>" in path:
-        # Runs of one handler side by side each define the class. The caller's own is the one that it catches.
-        frame = inspect.currentframe()
-        while frame := frame and frame.f_back:
-            if frame.f_globals.get("__name__") == module:
-                local = list(frame.f_locals.values())
-                yield from (one for one in local if issubclass(type(one), type) and full_name(one) == name)
+        if (variables := callers_variables.get()) is not None:
+            yield from (one for one in variables(module) if issubclass(type(one), type) and full_name(one) == name)
     elif (found := sys.modules.get(module)) is not None:
         # Django makes this class when it is first asked for, which may be in the `except` that is to take the error.
         lazy = path.endswith(".RelatedObjectDoesNotExist")

@@ -19,6 +19,7 @@ from typing import Final
 import uvloop
 
 from supervisor import compatibility, metrics
+from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log
@@ -49,6 +50,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         uncaught_errors.install()
         compatibility.expect(config.as_release)
+        replay.use(config.settings.replay)
         metrics.setup(config.metrics_dir, f"w{config.number}")
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())

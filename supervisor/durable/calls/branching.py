@@ -1,0 +1,73 @@
+"""The calls for branches and time limits: `job.spawn`, `wait_all`, `wait_first` and `timeout`.
+
+Elsewhere: how they work (spawn.py, timeout.py).
+"""
+
+import math
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.spawn import All, AllWithErrors, First, Spawned, Spawns
+from supervisor.durable.calls.timeout import TimeLimit
+from supervisor.durable.journal.call import TIMER, Call
+from supervisor.durable.journal.origin import hash_of
+from supervisor.model.items import Item
+from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
+from supervisor.model.payload import check_key
+from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
+
+
+class Branching(Caller):
+    """See the module."""
+
+    _spawns: Spawns | None = None
+
+    @property
+    def spawns(self) -> Spawns:
+        """The branches that `job.spawn` has started. Any thread may be the first to ask."""
+        return self._spawns or vars(self).setdefault("_spawns", Spawns(self))
+
+    def spawn(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
+    ) -> Spawned:
+        """Start *function* as a branch."""
+        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+        if not callable(function):
+            self.refuse(name, "give a function and its arguments: spawn(name, function, *args)")
+        most = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
+        mark = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
+        return self.spawns.spawn(name, partial(function, *args), item, mark, most)
+
+    def wait_all(self, branches: Iterable[object], *, return_exceptions: bool) -> Any:
+        """Go on when all *branches* have ended, and give their results."""
+        return self.spawns.join("wait_all", branches, AllWithErrors if return_exceptions else All)
+
+    def wait_first(self, branches: Iterable[object]) -> Any:
+        """Go on when one of *branches* has ended, and give that."""
+        return self.spawns.join("wait_first", branches, First)
+
+    def timeout(self, duration: Seconds, item: Item | None) -> TimeLimit:
+        """A block that is interrupted after *duration*."""
+        seconds = self._checked("timeout", check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
+        plain = self._item("timeout", item)
+        return TimeLimit(self.spawns, seconds, plain, self._count(TIMER, plain))
+
+    def unread_error(self) -> BaseException | None:
+        """The error of a spawned branch for which nothing has waited."""
+        return None if self._spawns is None else self._spawns.unread_error()
+
+    def unnoticed_messages(self) -> list[Call]:
+        """The messages that came to a branch at which the handler has not looked since."""
+        return [] if self._spawns is None else self._spawns.unread_messages()
+
+    def _check_branches_ended(self) -> None:
+        """Raise unless the spawned branches let the job end now."""
+        if (unread := self.unread_error()) is not None:
+            raise unread
+        for one in () if self._spawns is None else self._spawns.all:
+            if one.ended_at == math.inf and not one.is_cancelled:
+                self.refuse(
+                    one.name, "job.transaction() would end the job before this branch: wait for it, or cancel it"
+                )

@@ -1,0 +1,308 @@
+"""`job.spawn`, and the waits for its branches.
+
+    spawn --there is room--> a task or a thread --its function ends--> an event --its turn--> the waits see its end
+    cancel --> an event --its turn--> an interruption
+
+Always true: a handler learns of the end of a branch only in the order of the journal. All state here is changed on the
+event loop of the conductor.
+
+Elsewhere: how a branch is interrupted (branches/interruptions.py); those that are left (branches/ending.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+import threading
+from collections import defaultdict, deque
+from collections.abc import Callable, Generator, Iterable
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import quote
+
+from supervisor.durable.branches.interruptions import Interrupted, Interruption
+from supervisor.durable.branches.tree import Branch, follow, running
+from supervisor.durable.calls.caller import Caller
+from supervisor.durable.journal.call import BRANCH_END, Call, Event, Hold, Procedure
+from supervisor.errors import BranchCancelled
+
+_ENDS, _IS_CANCELLED, _LINES_UP = 1, 2, 3
+
+
+class _BranchEvent(Event):
+    """A branch ends, is cancelled, or lines up for its start. The *turn* says which."""
+
+    def __init__(self, branch: Branch, turn: int, fire: Callable[[], None]) -> None:
+        super().__init__(branch, BRANCH_END, "branch")
+        self.turn, self._fire = turn, fire
+
+    def count(self) -> None:
+        """Take no turn: how far the branch has come may differ between runs."""
+        self.lineage = self.branch.lineage
+
+    def fire(self) -> None:
+        """Let it happen."""
+        self._fire()
+
+
+class Spawned:
+    """One branch. `Branch` in model/branches.py describes it for users."""
+
+    ended_at = math.inf
+    """When it was the turn of its end, by `Interruptions.tick`."""
+    value: Any = None
+    is_cancelled = False
+    _started = False
+    _interruption: Interruption | None = None
+
+    def __init__(self, of: Spawns, branch: Branch, name: str, item: object, work: Callable[[], Any]) -> None:
+        self.of = of
+        self.branch = branch
+        self.name = name
+        self.item = item
+        self._work = work
+        self._context = copy_context()
+        self._is_task = of.steps._on_loop()
+
+    def __repr__(self) -> str:
+        return f"<branch {self.name!r}>"
+
+    def result(self) -> Any:
+        """Wait for its end, and give what came of it."""
+        return self.of.join(self.name, [self], _Join)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return (yield from self.result().__await__())
+
+    def cancel(self) -> None:
+        """Interrupt it."""
+        self.of.steps.at_conductor(self.ask_to_stop)
+
+    def ask_to_stop(self) -> None:
+        """Do what `cancel` does, on the event loop."""
+        if not self.is_cancelled:
+            self.is_cancelled = True
+            self.of.steps.conductor.post(_BranchEvent(self.branch, _IS_CANCELLED, self._interrupt))
+
+    def _interrupt(self) -> None:
+        if not self._started:
+            self.branch.error = BranchCancelled(self.name)
+            self._ended()
+        elif self.branch.ended:
+            self.of.cancel_children(self.branch)
+        else:
+            self._interruption = self.of.steps.conductor.pending.interruptions.add(self.branch)
+
+    # ---- its task or thread
+
+    def start(self) -> None:
+        """Let it run."""
+        branch = self.branch
+        if self._is_task:  # past the task factory: it must not begin before `spawn` has returned
+            branch.coroutine = self._awaited()
+            branch.task = task = asyncio.Task(self._in_task(), name=self.name, context=self._context)
+            running[task] = branch
+            task.add_done_callback(self._task_done)
+        else:
+            threading.Thread(target=self._context.run, args=[self._in_thread], name=self.name, daemon=True).start()
+        self._started, branch.tree.others[branch] = True, None
+
+    async def _awaited(self) -> Any:
+        value = self._work()
+        return await value if inspect.isawaitable(value) else value
+
+    async def _in_task(self) -> None:
+        try:
+            self.value = await follow(self.branch, self.branch.coroutine)
+        except (GeneratorExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
+            self.branch.error = error
+
+    def _task_done(self, task: asyncio.Task[None]) -> None:
+        del running[task]
+        if task.cancelled():  # before it began
+            self.branch.coroutine.close()
+            self.branch.error = asyncio.CancelledError()
+        self._returned()
+
+    def _in_thread(self) -> None:
+        steps = self.of.steps
+        key = self.branch.thread = threading.get_ident()
+        running[key] = self.branch
+        try:
+            self.value = self._work()
+            if inspect.iscoroutine(self.value):
+                self.value.close()
+                steps.refuse(self.name, "its function is async, but the branches of a plain handler are threads")
+        except BaseException as error:
+            self.branch.error = error
+        finally:
+            del running[key]
+            steps.host.thread_ends()
+            steps.at_conductor(self._returned)
+
+    def _returned(self) -> None:
+        """Its function has ended. Others learn of that when it is its turn."""
+        branch, conductor = self.branch, self.of.steps.conductor
+        branch.tree.ended(branch)
+        if conductor.halted is not None:
+            return
+        if self._interruption is not None:
+            if isinstance(branch.error, asyncio.CancelledError | Interrupted):
+                branch.error = BranchCancelled(self.name)
+            conductor.pending.interruptions.remove(self._interruption)
+            self.of.cancel_children(branch)
+        conductor.post(_BranchEvent(branch, _ENDS, self._ended))
+
+    def _ended(self) -> None:
+        self.ended_at = self.of.steps.conductor.pending.interruptions.tick()
+        self.of.make_room(self)
+
+
+class _Join(Hold):
+    """A wait for the result of one branch. Its subclasses wait for several *members*."""
+
+    def __init__(self, branch: Branch, members: list[Spawned]) -> None:
+        super().__init__(branch)
+        self.members = members
+
+    @property
+    def ready_at(self) -> float:
+        """When the first has failed, or the last has ended."""
+        last = max((one.ended_at for one in self.members), default=0)
+        return min([last, *(one.ended_at for one in self.members if self._raises(one.branch.error))])
+
+    def _raises(self, error: BaseException | None) -> bool:
+        return error is not None
+
+    def _results(self) -> list[Any]:
+        for one in self.members:
+            one.branch.joins |= {self}
+        for one in sorted(self.members, key=lambda one: one.ended_at):
+            if one.branch.error is not None and self._raises(one.branch.error):
+                raise one.branch.error
+        return [one.value if one.branch.error is None else one.branch.error for one in self.members]
+
+    def outcome(self) -> Any:
+        """What the handler gets."""
+        return self._results()[0]
+
+
+class All(_Join):
+    """`wait_all`."""
+
+    def outcome(self) -> Any:
+        """All results."""
+        return self._results()
+
+
+class AllWithErrors(All):
+    """`wait_all` with `return_exceptions`."""
+
+    def _raises(self, error: BaseException | None) -> bool:
+        return not isinstance(error, Exception | None)
+
+
+class First(_Join):
+    """`wait_first`."""
+
+    @property
+    def ready_at(self) -> float:
+        """When the first has ended."""
+        return self.outcome().ended_at
+
+    def outcome(self) -> Spawned:
+        """That one."""
+        return min(self.members, key=lambda one: one.ended_at)
+
+
+@dataclass
+class _Pool:
+    """The branches that one parent has started under one name."""
+
+    limit: float = math.inf
+    running: set[Spawned] = field(default_factory=set)
+    waiting: deque[Spawned] = field(default_factory=deque)
+
+
+class Spawns:
+    """The spawned branches of one run."""
+
+    def __init__(self, steps: Caller) -> None:
+        self.steps = steps
+        self.all: list[Spawned] = []
+        self._pools: defaultdict[tuple[Branch | None, str], _Pool] = defaultdict(_Pool)
+
+    def spawn(self, name: str, work: Callable[[], Any], item: object, mark: str, limit: float) -> Spawned:
+        """Start *work* as a branch of the caller, as soon as there is room. *mark* stands for *item* in its name."""
+        parent = self.steps.branch_for(name)
+        branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), mark)
+        del parent.tree.others[branch]  # until it starts
+        branch.is_spawned = True
+        branch.becomes_durable()
+        spawned = Spawned(self, branch, name, item, work)
+
+        def line_up() -> None:
+            pool = self._pools[parent, name]
+            pool.limit = limit
+            pool.waiting.append(spawned)
+            self._fill(pool)
+
+        def add() -> None:
+            self.all.append(spawned)
+            if item is None or limit == math.inf:
+                line_up()
+            else:  # a later run may spawn its items in another order
+                self.steps.conductor.post(_BranchEvent(branch, _LINES_UP, line_up))
+
+        self.steps.at_conductor(add)
+        return spawned
+
+    def make_room(self, ended: Spawned) -> None:
+        """Let another branch take the place of *ended*."""
+        pool = self._pools[ended.branch.parent, ended.name]
+        pool.running.discard(ended)
+        self._fill(pool)
+
+    def _fill(self, pool: _Pool) -> None:
+        while pool.waiting and len(pool.running) < pool.limit and self.steps.conductor.halted is None:
+            if (one := pool.waiting.popleft()).ended_at == math.inf:
+                pool.running.add(one)
+                one.start()
+
+    def join(self, name: str, branches: object, how: type[_Join]) -> Any:
+        """Wait for *branches*. *name* is for errors."""
+        given = list(branches) if isinstance(branches, Iterable) else [None]
+        members = [one for one in given if isinstance(one, Spawned) and one.of is self]
+        if len(members) < len(given) or (how is First and not members):
+            self.steps.refuse(name, "give a list of the branches that job.spawn has returned")
+        call = how(self.steps.branch_for(name), members)
+        call.name = name
+
+        def procedure() -> Procedure:
+            yield self.steps.conductor.ask(call)
+            return call.outcome()
+
+        return self.steps._drive(call, procedure())
+
+    def cancel_children(self, parent: Branch, since: int = 0) -> None:
+        """Cancel the branches that *parent* has started, from this index of `all` on."""
+        for one in self.all[since:]:
+            if one.branch.parent is parent:
+                one.ask_to_stop()
+
+    def unread_error(self) -> BaseException | None:
+        """The error of a branch whose parent has returned, and has neither waited for it nor cancelled it."""
+        failed = (one.branch for one in self._unread() if one.branch.error is not None and not one.is_cancelled)
+        return next((one.error for one in failed if one.parent is not None and one.parent.error is None), None)
+
+    def unread_messages(self) -> list[Call]:
+        """The messages that branches have only returned, and for which nothing has waited."""
+        calls = [one.branch.latest for one in self._unread() if one.branch.lineage.calls == 1]
+        return [one for one in calls if one and one.kind == "message" and one.delivered and one.stored.state == "done"]
+
+    def _unread(self) -> list[Spawned]:
+        return [one for one in self.all if one.ended_at < math.inf and not one.branch.joins]

@@ -1,0 +1,84 @@
+"""`job.timeout`: a time limit that also counts while the job waits outside of a worker.
+
+Always true: the block raises TimeoutError only if one of its calls was interrupted. So its end needs no place in the
+journal.
+
+Elsewhere: which call is interrupted (branches/interruptions.py); when the time has passed (branches/waits.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from supervisor.durable.branches.interruptions import Interrupted, Interruption, Interruptions
+from supervisor.durable.branches.tree import Branch
+from supervisor.durable.calls.spawn import Spawns
+from supervisor.durable.journal.call import Timer
+
+
+class _Limit(Timer):
+    interruption: Interruption | None = None
+
+    def __init__(self, branch: Branch, for_s: float, interruptions: Interruptions) -> None:
+        super().__init__(branch, for_s)
+        self._interruptions = interruptions
+        self._landed_before = interruptions.landed_in(branch)
+
+    def fire(self) -> None:
+        """Interrupt its branch."""
+        self.interruption = self._interruptions.add(self.branch)
+
+    def close(self) -> bool:
+        """Its block has ended. Return whether this limit has interrupted that, and nothing around it has."""
+        if self.interruption is None:
+            return False
+        self._interruptions.remove(self.interruption)
+        return self.interruption.has_landed and self._interruptions.landed_in(self.branch) <= self._landed_before
+
+
+class TimeLimit:
+    """See `Job.timeout`. *use* counts the limits for its *item*."""
+
+    _limit: _Limit | None = None
+
+    def __init__(self, spawns: Spawns, seconds: float, item: int | str | None, use: int) -> None:
+        self._item = item, use
+        self._spawns = spawns
+        self._steps = spawns.steps
+        self._seconds = seconds
+        self._spawned_before = 0
+
+    def __enter__(self) -> None:
+        if self._limit is not None:
+            self._steps.refuse("timeout", "it is entered twice: call job.timeout() for each block")
+        self._steps.at_conductor(partial(self._begin, self._steps.branch_for("timeout")))
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if (late := self._steps.at_conductor(partial(self._end, error))) is not None:
+            raise late from error
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self.__exit__(kind, error, trace)
+
+    def _begin(self, branch: Branch) -> None:
+        conductor = self._steps.conductor
+        self._limit = _Limit(branch, self._seconds, conductor.pending.interruptions)
+        self._limit.item, self._limit.use = self._item
+        self._spawned_before = len(self._spawns.all)
+        conductor.post(self._limit)
+
+    def _end(self, error: BaseException | None) -> TimeoutError | None:
+        conductor, limit = self._steps.conductor, self._limit
+        assert limit is not None
+        conductor.cancel(limit)
+        if not limit.close() or conductor.unwinding.begun or self._steps.run.stop_reason is not None:
+            return None
+        self._spawns.cancel_children(limit.branch, self._spawned_before)
+        if not isinstance(error, asyncio.CancelledError | Interrupted):
+            return None
+        late = limit.error = TimeoutError(f"the limit of job.timeout({self._seconds:g}) has passed")
+        return late

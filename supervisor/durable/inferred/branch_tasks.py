@@ -1,0 +1,180 @@
+"""Makes a branch of each task that a handler starts.
+
+Changes: the task factory of the event loop; an earlier factory is still called. The task of a branch is of a subclass
+with a fixed hash, and its coroutine is wrapped. The stack says who has started it.
+
+For: handlers that take a `Job` and are not strict.
+
+Why: a later run must know which task had which step, and get the sets of `asyncio.wait` in the same order.
+
+Without it: a step in such a task is refused, as in a strict handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from typing import Any, TypeVar
+
+from supervisor.adapters.operation import drive_async
+from supervisor.durable.branches.tree import follow, running
+from supervisor.durable.inferred.callers import as_completed_of, by_application
+from supervisor.durable.inferred.marks import arguments_of, name_of
+from supervisor.durable.inferred.tree import WatchedBranch, as_handler, outside_of_steps
+from supervisor.durable.journal.call import BranchEnd
+from supervisor.patches import Patch
+
+T = TypeVar("T")
+
+patch = Patch(__name__)
+
+
+class _BranchTask(asyncio.Task[Any]):
+    """A task with a given hash. `asyncio.wait` returns sets, and handlers loop over them."""
+
+    def __init__(self, fingerprint: int, coro: Any, **options: Any) -> None:
+        self._fingerprint = fingerprint
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._fingerprint
+
+
+class MessageTask(_BranchTask):
+    """A task that is only a `job.receive`. It notes whether anybody has learned that it is done."""
+
+    noticed = False
+
+    def done(self) -> bool:
+        """As in any task."""
+        self.noticed = super().done()
+        return self.noticed
+
+    def result(self) -> Any:
+        """As in any task."""
+        self.done()
+        return super().result()
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:
+        """As in any task."""
+        self.done()
+        super().add_done_callback(fn, **options)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self.done()
+        return super().__await__()
+
+
+def watch_tasks(loop: asyncio.AbstractEventLoop) -> None:
+    """Notice the tasks of *loop*. Call it again if the application may have set a factory of its own since."""
+    factory: Any = loop.get_task_factory()
+    if type(factory) is _Tasks or not patch.on:
+        return
+    patch.apply()
+    eager = vars(asyncio).get("eager_task_factory")
+    if eager is None or getattr(factory, "__code__", None) is not eager.__code__:
+        loop.set_task_factory(_Tasks(factory))
+        return
+    # It stays an eager factory of asyncio: anyio knows those, and starts its own tasks past them.
+    constructor = factory.__closure__[0].cell_contents
+    if type(getattr(constructor, "__self__", None)) is not _Tasks:
+        tasks = _Tasks(
+            None if constructor is asyncio.Task else lambda on, coro, **more: constructor(coro, loop=on, **more)
+        )
+        loop.set_task_factory(vars(asyncio)["create_eager_task_factory"](tasks.construct))
+
+
+@patch.probe
+async def _notices_a_task() -> bool:
+    async def is_branch() -> bool:
+        return outside_of_steps() is not None
+
+    with as_handler():
+        return await asyncio.create_task(is_branch())
+
+
+class _Tasks:
+    """A task factory around the one that the loop had before."""
+
+    def __init__(self, before: Callable[..., Any] | None) -> None:
+        self._before = before
+
+    def construct(self, coro: Any, *, loop: asyncio.AbstractEventLoop, **options: Any) -> asyncio.Future[Any]:
+        """The same, with the parameters of `asyncio.Task`."""
+        return self(loop, coro, **options)
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
+        parent = outside_of_steps()
+        if parent is None or not asyncio.iscoroutine(coro):
+            return self._make(loop, coro, options)
+        if parent.starts is not None:  # the factory of a library is between two of these
+            return self._make(loop, coro, options, parent.starts)
+        arguments, among = arguments_of(coro), as_completed_of()
+        mark = ("", 0) if among is None else parent.tree.marks.of(parent, coro, among)
+        branch = parent.starts = parent.tree.notice(parent, coro, arguments, own=by_application(parent), mark=mark)
+        branch.coroutine = coro
+        followed: Any = _as_branch(branch, coro)
+        followed.__name__, followed.__qualname__ = name_of(coro, "__name__"), name_of(coro, "__qualname__")
+        try:
+            task = branch.task = self._make(loop, followed, options, branch)
+        except BaseException:
+            parent.tree.ended(branch)
+            raise
+        finally:
+            parent.starts = None
+        task.add_done_callback(partial(_task_ended, branch, coro))
+        return task
+
+    def _make(
+        self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: WatchedBranch | None = None
+    ) -> asyncio.Task[Any]:
+        if self._before is not None:
+            task: asyncio.Task[Any] = self._before(loop, coro, **options)
+            return task
+        if branch is None or not branch.own:
+            return asyncio.Task(coro, loop=loop, **options)
+        asked = branch.tree.unawaited.get(id(branch.coroutine))
+        kind = MessageTask if asked is not None and asked[0].kind == "message" else _BranchTask
+        return kind(branch.fingerprint, coro, loop=loop, **options)
+
+
+async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
+    key = branch.task = asyncio.current_task()  # an eager task begins before the factory has returned it
+    assert key is not None
+    running[key] = branch
+    try:
+        try:
+            value = await follow(branch, coro)
+        except Exception as error:
+            branch.error = error
+            await _in_turn(branch)
+            branch.joins = frozenset(one for one in branch.callbacks if type(one) is not partial)  # not `_task_ended`
+            raise
+        await _in_turn(branch)
+        return value
+    finally:
+        del running[key]
+
+
+async def _in_turn(branch: WatchedBranch) -> None:
+    """Let the task of *branch* end at the same point of the journal in each run."""
+    tree = branch.tree
+    if branch.own and not isinstance(branch.task, _BranchTask):
+        tree.blind.sets |= any(name_of(one, "__qualname__").startswith("_wait.") for one in branch.callbacks)
+    if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
+        return  # a task that is only a step ends when that is delivered
+    if tree.earlier is not None and tree.earlier.unknown:
+        await tree.earlier.look()
+    if tree.conductor is None:
+        tree.so_far().ends(branch, branch.callbacks)
+    elif tree.conductor.orders:
+        await follow(branch, tree.conductor.in_turn(BranchEnd(branch)))
+
+
+def _task_ended(branch: WatchedBranch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
+    tree = branch.tree
+    tree.cancels += task.cancelled()
+    tree.unawaited.pop(id(coro), None)
+    coro.close()  # a task that is cancelled at once has not begun it
+    tree.ended(branch)

@@ -1,0 +1,161 @@
+"""Makes a branch of each thread that a handler starts, and of what it gives to a pool of threads.
+
+Changes: `Thread.start` and `ThreadPoolExecutor.submit`. The future of a branch is of a subclass with a fixed hash. The
+stack says who has started it.
+
+For: handlers that take a `Job` and are not strict.
+
+Why: a later run must know which thread had which step, and Python has no hook for the start of one.
+
+Without it: a step in such a thread is refused, as in a strict handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial, wraps
+from types import MethodType
+from typing import Any, TypeVar
+
+from supervisor.durable.branches.tree import running
+from supervisor.durable.inferred.callers import by_application, starts_for_library
+from supervisor.durable.inferred.tree import WatchedBranch, as_handler, outside_of_steps
+from supervisor.durable.journal.call import BranchEnd, Call
+from supervisor.model.steps import Waiting, inside_step
+from supervisor.patches import Patch
+
+T = TypeVar("T")
+
+patch = Patch(__name__)
+
+
+class _BranchFuture(Future[Any]):
+    """For threads what the subclass in branch_tasks.py is for tasks."""
+
+    fingerprint: int
+
+    def __hash__(self) -> int:
+        return self.fingerprint
+
+
+def watch_threads() -> None:
+    """Notice threads from now on."""
+    if not patch.apply():
+        return
+    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
+    start = threading.Thread.start
+
+    @wraps(submit)
+    def watched_submit(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **options: Any) -> Any:
+        if not running or not callable(function):
+            return submit(pool, function, *args, **options)
+        if isinstance(step := inside_step.get(), Call) and type(step.branch) is WatchedBranch:
+            future = submit(pool, _in_step, step, partial(function, *args, **options))
+            step.branch.tree.threads[future] = step
+            future.add_done_callback(step.branch.tree.threads.pop)
+            return future
+        # A plain handler may have an event loop of its own, whose tasks are no branches.
+        if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
+            return submit(pool, function, *args, **options)
+        branch = parent.tree.notice(parent, function, args, own=by_application(parent))
+        branch.pool = pool
+        work = branch.function = partial(function, *args, **options)
+        try:
+            future = branch.work = submit(pool, _in_thread, branch, work)
+        except BaseException:
+            parent.tree.ended(branch)
+            raise
+        if branch.own and type(future) is Future:
+            vars(future)["fingerprint"], future.__class__ = branch.fingerprint, _BranchFuture
+        future.add_done_callback(partial(_work_ended, branch))
+        return future
+
+    @wraps(start)
+    def watched_start(thread: threading.Thread) -> None:
+        parent = outside_of_steps()
+        # Threads that a library starts, such as those of a pool, serve other jobs too.
+        if parent is None or thread.ident is not None or starts_for_library(parent.tree.package):
+            return start(thread)
+        target, args = getattr(thread, "_target", None), getattr(thread, "_args", ())
+        args = args if type(args) in (tuple, list) else ()  # an iterator can be read only once
+        branch = parent.tree.notice(parent, target, args, own=True)
+        branch.function = partial(target, *args) if callable(target) else thread.run
+        # It stays a bound method: other wrappers of `start`, such as Sentry's, call its `__func__` with the thread.
+        thread.run = MethodType(partial(_thread_runs, branch, thread.run), thread)  # type: ignore[method-assign]
+        try:
+            return start(thread)
+        except BaseException:
+            del thread.run
+            parent.tree.ended(branch)
+            raise
+
+    ThreadPoolExecutor.submit = watched_submit  # type: ignore[assignment, method-assign]
+    threading.Thread.start = watched_start  # type: ignore[assignment, method-assign]
+
+
+@patch.probe
+async def _notices_threads() -> bool:
+    found: list[bool] = []
+
+    def look(wanted: bool) -> None:
+        found.append(wanted and outside_of_steps() is not None)
+
+    with ThreadPoolExecutor(1) as pool:
+        with as_handler():
+            (thread := threading.Thread(target=look, args=[True])).start()
+            pool.submit(look, True)
+        await asyncio.wrap_future(pool.submit(thread.join))
+    return found == [True, True]
+
+
+def _in_step(step: Call, work: Callable[[], T]) -> T:
+    outer = inside_step.set(step)
+    try:
+        return work()
+    finally:
+        inside_step.reset(outer)
+
+
+def _in_thread(branch: WatchedBranch, work: Callable[[], T]) -> T:
+    key = branch.thread = threading.get_ident()
+    running[key] = branch
+    try:
+        return work()
+    except Exception as error:
+        branch.error = error
+        raise
+    finally:
+        try:
+            _thread_in_turn(branch)
+        finally:
+            del running[key]
+
+
+def _thread_in_turn(branch: WatchedBranch) -> None:
+    """Let the thread end in its turn. A task that awaits a thread without steps has a place itself."""
+    tree = branch.tree
+    if not branch.has_ordered_end or not (branch.durable or (branch.parent and branch.parent.task is None)):
+        return
+    if tree.earlier is not None and tree.earlier.unknown:
+        tree.earlier.look_in_thread()
+    if tree.conductor is None:
+        tree.so_far().ends(branch, branch.callbacks)
+    elif tree.conductor.orders:
+        tree.conductor.finish(tree.conductor.in_turn(BranchEnd(branch)))
+
+
+def _work_ended(branch: WatchedBranch, future: Future[Any]) -> None:
+    branch.tree.ended(branch)
+
+
+def _thread_runs(branch: WatchedBranch, run: Callable[[], None], thread: threading.Thread) -> None:
+    try:
+        _in_thread(branch, run)
+    except (Waiting, asyncio.CancelledError):
+        pass  # the run ends, and Python would print this as the thread's error
+    finally:
+        del thread.run
+        branch.tree.ended(branch)

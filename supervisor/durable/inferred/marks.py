@@ -1,0 +1,79 @@
+"""The names of the tasks and threads that a handler starts: those of their functions.
+
+`asyncio.as_completed` starts its coroutines in the order of a set, so these are marked by their arguments. If those of
+several look alike, their places in the list tell them apart.
+
+Always true: no code of an argument is run.
+
+Elsewhere: the tasks (branch_tasks.py); a step of a task that cannot be told from others (matching.py).
+"""
+
+from asyncio import iscoroutine
+from dataclasses import dataclass, field
+from types import MethodType
+from typing import Any
+
+from supervisor.durable.branches.tree import Branch
+from supervisor.durable.journal.origin import mark_of
+
+
+def name_of(function: Any, which: str) -> str:
+    """The `__name__` or the `__qualname__` of *function*. The `__getattr__` of a proxy is not asked."""
+    try:
+        name = object.__getattribute__(function.__func__ if type(function) is MethodType else function, which)
+    except AttributeError:
+        return ""
+    return name if type(name) is str else ""
+
+
+def label_of(function: Any) -> str:
+    """The label of a branch that runs *function*, or a coroutine."""
+    return "/" + name_of(function, "__name__").replace(" ", "")
+
+
+def arguments_of(coro: Any) -> list[object]:
+    """The arguments of a coroutine that has not begun."""
+    frame = getattr(coro, "cr_frame", None)
+    return [] if frame is None else list(frame.f_locals.values())
+
+
+@dataclass
+class BlindSpots:
+    """Where the tasks of a run may come in another order than in earlier runs.
+
+    Attributes:
+        marks: Those that tasks with different arguments share, because they came from a set or a generator.
+        sets: Whether `asyncio.wait` has got tasks of a foreign factory, which have no fixed hashes.
+    """
+
+    marks: set[str] = field(default_factory=set)
+    sets: bool = False
+
+
+class Marks:
+    """Those of one run."""
+
+    def __init__(self, blind: BlindSpots) -> None:
+        self._blind = blind
+        self._among: object = None
+        self._by_id: dict[int, tuple[str, int]] = {}
+        self._first: dict[str, list[int]] = {}
+
+    def of(self, parent: Branch, coro: Any, among: Any) -> tuple[str, int]:
+        """The mark of *coro*, and its ordinal. *among* is what *parent* has given to `as_completed`."""
+        is_list = type(among) in (list, tuple)
+        if among is not self._among or (is_list and id(coro) not in self._by_id):
+            self._among, self._first = among, {}
+            self._by_id = {id(one): _next(parent, one) for one in among if iscoroutine(one)} if is_list else {}
+        if id(coro) in self._by_id:
+            return self._by_id.pop(id(coro))
+        mark, ordinal = _next(parent, coro)
+        objects = [id(one) for one in arguments_of(coro) if type(one) not in (str, int, float, bytes)]
+        if self._first.setdefault(label_of(coro) + mark, objects) != objects:
+            self._blind.marks.add(mark)
+        return mark, ordinal
+
+
+def _next(parent: Branch, coro: Any) -> tuple[str, int]:
+    mark = mark_of(arguments_of(coro))
+    return mark, parent.lineage.use(f" {label_of(coro)}{mark}")

@@ -1,0 +1,21 @@
+"""The `version` of a handler, as the origins of its steps have it."""
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.journal.origin import FORGOTTEN, Origin
+
+_VERSION: Final = re.compile(r"[sv](\d+)\.")
+
+
+def code_of_version(version: int, *, strict: bool) -> str:
+    """The `code` of an origin. It names the replay too, because each has its own digests of arguments."""
+    return f"{'s' if strict else 'v'}{version}."
+
+
+def version_of(steps: Iterable[StoredStep]) -> int | None:
+    """The oldest version that has stored one of *steps*. None if none of them counts."""
+    codes = {Origin.read(step.origin or FORGOTTEN).code for step in steps if step.origin != FORGOTTEN}
+    return min((int(found[1]) if (found := _VERSION.match(code)) else 1 for code in codes), default=None)

@@ -1,0 +1,40 @@
+"""Reads the source of a handler, and of the application's functions that it names. No code of theirs is run."""
+
+import ast
+import inspect
+from collections.abc import Callable, Iterator
+from types import FunctionType, ModuleType
+from typing import Any
+
+from supervisor.durable.inferred.libraries import is_library
+
+
+def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast.AST]]:
+    """Each of these functions with its tree, whose lines are those of its file."""
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    left: list[Any] = [getattr(function, "__func__", function)]
+    read = set()
+    while left:
+        one = left.pop()
+        if issubclass(type(one), type) and one not in read:
+            read.add(one)
+            left += vars(one).values()
+        one = inspect.unwrap(one) if type(one) is FunctionType else None
+        if type(one) is not FunctionType or one in read or is_library(one.__globals__, package):
+            continue
+        read.add(one)
+        try:
+            lines, first = inspect.getsourcelines(one)
+            indented = lines[0][0].isspace()
+            tree = ast.increment_lineno(ast.parse("if True:\n" * indented + "".join(lines)), first - 1 - indented)
+        except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
+            continue
+        yield one, tree
+        left += [named_by(node, one) for node in ast.walk(tree)]
+
+
+def named_by(node: ast.AST, function: FunctionType) -> object:
+    """The global of *function*, or the member of a module, that *node* names. None if it names neither."""
+    if isinstance(node, ast.Attribute) and type(module := named_by(node.value, function)) is ModuleType:
+        return vars(module).get(node.attr)
+    return function.__globals__.get(node.id) if isinstance(node, ast.Name) else None

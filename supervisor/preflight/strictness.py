@@ -1,0 +1,99 @@
+"""Finds the lines that keep a handler from being strict, by reading its source.
+
+Always true: this only advises. A strict run refuses such a call itself, when it comes to it.
+"""
+
+import ast
+import sys
+from collections.abc import Iterable, Iterator
+from types import FunctionType
+from typing import Final
+
+from supervisor.model.handler import Handler
+from supervisor.preflight.sources import named_by, sources_of
+
+_CALLS: Final = {
+    *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
+    *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now", "uuid", "random"),
+}
+_BRANCHES: Final = {
+    *("gather", "create_task", "ensure_future", "as_completed", "shield", "start_soon", "to_thread", "run_sync"),
+    *("run_in_executor", "sync_to_async", "async_to_sync", "Thread", "submit", "map"),
+}
+_LIMITS: Final = {"timeout", "timeout_at", "wait_for", "fail_after", "move_on_after"}
+
+
+def why_not_strict(handler: Handler[...]) -> list[str]:
+    """Return what *handler* must change for `replay="strict"`, each with its file and line. Empty if nothing is found.
+
+    This reads the handler, and the functions and classes of your application that it names. It runs nothing. For what
+    the source does not show, run your tests with `SUPERVISOR_REPLAY=strict`.
+    """
+    if not handler.expects_steps:
+        return []
+    sources = list(sources_of(handler.written))
+    steps = _Steps([node for _, tree in sources for node in ast.walk(tree)])
+    found = {
+        (function.__code__.co_filename, line, advice)
+        for function, tree in sources
+        for line, advice in _findings(tree, function, steps)
+    }
+    return [f"{path}:{line}: {advice}" for path, line, advice in sorted(found)]
+
+
+class _Steps:
+    """Which names among *nodes* are jobs, and which lead to a call of one."""
+
+    def __init__(self, nodes: list[ast.AST]) -> None:
+        self._jobs = {"job", "_job"} | {
+            one.arg for one in nodes if isinstance(one, ast.arg) and _name(one.annotation) == "Job"
+        }
+        self._names: set[str] = set()
+        while more := {name for node in nodes for name in self._defined(node)} - self._names - {""}:
+            self._names |= more
+
+    def _defined(self, node: ast.AST) -> list[str]:
+        """The function with steps that *node* defines, or the variable in which it keeps one that has not run."""
+        match node:
+            case ast.FunctionDef() | ast.AsyncFunctionDef() if self.are_in(node.body):
+                return [node.name]
+            case ast.Assign([target], value) | ast.Call(ast.Attribute(target, "append"), [value]):
+                has_run = any(isinstance(one, ast.Await) for one in ast.walk(value))
+                is_value = isinstance(node, ast.Assign) and isinstance(value, ast.Call)
+                return [_name(target)] if self.are_in([value]) and not has_run and not is_value else []
+        return []
+
+    def is_of_job(self, node: ast.AST) -> bool:
+        return isinstance(node, ast.Attribute) and _name(node.value) in self._jobs
+
+    def is_block(self, call: ast.Call) -> bool:
+        has_function = len(call.args) > 1 or any(one.arg == "function" for one in call.keywords)
+        return _name(call.func) == "step_transaction" and not has_function
+
+    def are_in(self, trees: Iterable[ast.AST]) -> bool:
+        nodes = (node for tree in trees for node in ast.walk(tree))
+        return any(_name(one) in (_CALLS if self.is_of_job(one) else self._names) for one in nodes)
+
+
+def _findings(tree: ast.AST, function: FunctionType, steps: _Steps) -> Iterator[tuple[int, str]]:
+    blocks = [one for one in ast.walk(tree) if isinstance(one, ast.With | ast.AsyncWith)]
+    bodies = {item.context_expr: block.body for block in blocks for item in block.items}
+    agents = sys.modules.get("supervisor.pydantic_ai")
+    for call in ast.walk(tree):
+        if not isinstance(call, ast.Call):
+            continue
+        name = _name(call.func)
+        if steps.is_block(call):
+            yield call.lineno, "a transaction is a block: write job.step_transaction(name, function, *args)"
+        elif agents is not None and getattr(named_by(call.func, function), "__module__", "") == agents.__name__:
+            yield call.lineno, 'an agent makes steps in tasks of its own: keep replay="inferred"'
+        elif steps.is_of_job(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
+            continue
+        elif name in _BRANCHES and steps.are_in([*call.args, *call.keywords]):
+            yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
+        elif name in _LIMITS and steps.are_in([*call.args, *bodies.get(call, ())]):
+            yield call.lineno, f"{name} limits steps or waits: write job.timeout"
+
+
+def _name(node: ast.AST | None) -> str:
+    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""

@@ -1,0 +1,134 @@
+"""What a guess cannot see leads to the right result or stops the job, and never to a wrong one."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from supervisor import Job, middleware
+from supervisor.durable.inferred.branch_tasks import watch_tasks
+from supervisor.model.hooks import hooks
+from tests.db.shared import shares_db
+from tests.durable.programs.world import Hidden
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+PAGES = [f"page-{n}" for n in range(12)]
+INSTALLED = """
+import asyncio
+
+async def timeout(seconds, work):
+    async with asyncio.timeout(seconds):
+        return await work
+
+async def wait_for(seconds, work):
+    return await asyncio.wait_for(work, seconds)
+"""
+
+
+def crawl(stage, address, given):
+    async def work(job: Job):
+        async def fetch(url):
+            return str(url), await job.step("download", stage.do, url)
+
+        pages = dict([await one for one in asyncio.as_completed(given(fetch(address(page)) for page in PAGES))])
+        await job.sleep("later", DAY)
+        return pages
+
+    return stage.play(work)
+
+
+@pytest.mark.parametrize(("address", "given"), [(Hidden, list), (httpx.URL, list), (httpx.URL, set)])
+def test_items_without_public_attributes_keep_their_values(stage, address, given):
+    assert crawl(stage, address, given).result == {page: page for page in PAGES}
+    assert len(stage.effects) == len(PAGES)
+
+
+def test_items_that_nothing_tells_apart_stop_the_job(stage):
+    assert "item=" in crawl(stage, Hidden, set).error("step")
+
+
+def test_so_do_values_with_private_data_that_a_loop_gets_in_another_order(stage):
+    async def work(job: Job):
+        for page in turned(job, "ab", "ba"):
+            await job.step("download", stage.do, httpx.URL(page))
+        await job.sleep("later", DAY)
+
+    assert "another order" in stage.play(work).error("step")
+
+
+@pytest.mark.parametrize("approved", [True, False])
+@pytest.mark.parametrize("how", ["timeout", "wait_for"])
+def test_a_time_limit_of_installed_code_counts_the_wait(stage, how, approved):
+    exec(INSTALLED, library := {"__name__": "common", "__file__": "/env/site-packages/common.py"})
+
+    async def work(job: Job):
+        answer = "declined"
+        with suppress(TimeoutError):
+            answer = await library[how](DAY, job.wait_for("approved"))
+        await job.sleep("later", 9 * DAY)
+        return answer
+
+    stage.start(work).go(0 if approved else 2 * DAY).signal("approved", "shipped")
+    assert stage.finish().result == ("shipped" if approved else "declined")
+
+
+def test_for_programs_of_0_2_a_time_limit_counts_each_run(stage, monkeypatch):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
+
+    async def work(job: Job):
+        async with asyncio.timeout(DAY):
+            return await job.wait_for("approved")
+
+    assert stage.start(work).go(2 * DAY).signal("approved", "shipped").result == "shipped"
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_thread_that_a_step_leaves_running_does_not_hold_its_job(stage, fails):
+    closed, pollers = threading.Event(), []
+
+    def connect():
+        pollers.append(ThreadPoolExecutor(1).submit(closed.wait, 20))
+        if fails:
+            raise ConnectionError
+
+    def work(job: Job):
+        with suppress(ConnectionError):
+            job.step("connect", connect)
+
+    stage.play(work).done()
+    assert not pollers[0].done()
+    closed.set()
+
+
+@pytest.mark.parametrize("chains", [True, False])
+def test_with_a_foreign_task_factory_no_later_run_picks_another_task(stage, chains):
+    @middleware
+    async def set_factory(job: Job):
+        class Shuffled(asyncio.Task):
+            def __hash__(self):
+                return places.setdefault(id(self), turned(job, len(places), 7 - len(places)))
+
+        watch_tasks(loop := asyncio.get_running_loop())  # as a worker does before its start hooks
+        before, places = loop.get_task_factory(), {}
+        loop.set_task_factory(lambda on, coro, **more: before(on, coro, **more) if chains else Shuffled(coro, loop=on))
+        yield
+
+    async def work(job: Job):
+        done, _ = await asyncio.wait([asyncio.create_task(job.step("offer", int, hotel)) for hotel in range(8)])
+        hotel = done.pop().result()
+        await job.step("book", stage.do, hotel)
+        await job.sleep("later", DAY)
+        await job.step("confirm", stage.do, hotel)
+
+    try:
+        stage.play(work)
+    finally:
+        hooks().around.pop()
+    assert len(set(stage.effects)) == 1
+    assert stage.done() if chains else "job.wait_first" in stage.error("step")

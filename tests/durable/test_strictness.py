@@ -1,0 +1,68 @@
+"""The source of a handler shows what keeps it from being strict."""
+
+import asyncio
+import json
+import linecache
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from supervisor import Job, handler
+from supervisor.model.handler import _registry
+from supervisor.testing import why_not_strict
+
+
+async def fetch(url):
+    async with asyncio.timeout(5):
+        return await asyncio.gather(asyncio.sleep(0, url))
+
+
+async def page(run: Job, url):
+    return await run.step("fetch", fetch, url)
+
+
+async def gathers(job: Job):
+    pages = [page(job, url) for url in "ab"]
+    await asyncio.gather(*pages)  # job.spawn
+
+
+async def limits(job: Job):
+    async with asyncio.timeout(5):  # job.timeout
+        await job.wait_for("approval")
+
+
+def pools(job: Job):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(job.step, "one", int)  # job.spawn
+
+
+def has_block(job: Job):
+    with job.step_transaction("book"):  # job.step_transaction(name, function
+        pass
+
+
+async def is_strict(job: Job):
+    heartbeat = asyncio.create_task(asyncio.sleep(60))
+    async with job.timeout(5):
+        pages = await job.wait_all([job.spawn("page", page, job, url, item=url) for url in "ab"])
+    await asyncio.to_thread(json.dumps, pages)
+    heartbeat.cancel()
+
+
+def reasons(function):
+    try:
+        return why_not_strict(handler("strictness")(function))
+    finally:
+        del _registry["strictness"]
+
+
+@pytest.mark.parametrize("function", [gathers, limits, pools, has_block])
+def test_the_line_and_the_remedy_are_named(function):
+    [reason] = reasons(function)
+    path, line, advice = reason.split(":", 2)
+    _, remedy = linecache.getline(path, int(line)).split("# ")
+    assert remedy.strip() in advice
+
+
+def test_tasks_and_limits_without_steps_are_no_reason():
+    assert reasons(is_strict) == []
