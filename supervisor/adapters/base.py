@@ -94,6 +94,10 @@ class Adapter(ABC):
         """In this block, a handler runs for a job of this connection's database."""
         yield
 
+    def diverted_to(self) -> Any:
+        """The sync connection whose queue has got the tasks of this one's transactions, or None."""
+        return None
+
     @abstractmethod
     def run(self, operation: Operation[T]) -> T | Coroutine[Any, Any, T]:
         """Run *operation* and return its result, or a coroutine for it if `is_async`."""

@@ -247,6 +247,14 @@ def undone(alias: str) -> Iterator[None]:
         transaction.set_rollback(True, using=alias)
 
 
+_diverted: Final[dict[tuple[str, str], str]] = {}  # by an alias and the name of its database
+
+
+def divert(alias: str, usual: str) -> None:
+    """Note that the queue of *usual* gets the tasks of *alias*, so that a drain of either one runs them."""
+    _diverted[alias, connections[alias].settings_dict["NAME"]] = usual
+
+
 class DjangoAdapter(SyncAdapter):
     """A connection of Django. There is no async one, because Django's transactions are sync only."""
 
@@ -285,6 +293,10 @@ class DjangoAdapter(SyncAdapter):
             yield
         finally:
             drained_alias.reset(outer)
+
+    def diverted_to(self) -> Any:
+        usual = _diverted.get((self._wrapper.alias, self._wrapper.settings_dict["NAME"]))
+        return None if usual is None else connections[usual]
 
     def fetch(self, statement: Statement) -> Rows:
         with self._wrapper.cursor() as cursor:

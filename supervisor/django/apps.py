@@ -30,10 +30,10 @@ class SupervisorConfig(AppConfig):
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
         from supervisor.django.checks import check_queue, check_schema
-        from supervisor.django.nesting import number_blocks
         from supervisor.django.schema import after_migrate, empty
         from supervisor.django.surrounding import note_request
         from supervisor.patches.django_flush import after_flush
+        from supervisor.patches.django_nesting import number_blocks
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)

@@ -10,10 +10,10 @@ If several databases could have the task and none of them is the inner one, it i
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
 the usual one: the task would wait there for ever. But if the usual one depends on the tenant or the worker, it gets no
-task of another tenant. If nothing shows which queues the project uses, the task commits with its transaction, and the
-caller is warned.
+task of another tenant. Without a router, a queue that Django's `migrate` has made does not show that it is wanted. In
+other doubtful cases the task commits with its transaction, and the caller is warned.
 
-Elsewhere: the order of the blocks (nesting.py).
+Elsewhere: the order of the blocks (patches/django_nesting.py).
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ from typing import Any, Final
 from django.apps import apps
 from django.core.signals import request_started
 from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
 
 from supervisor import adapters
+from supervisor.adapters.django import divert
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.django.aliases import are_same
 from supervisor.django.database import LABEL, belongs, has_tenant_databases, is_always, queue_alias, routed, was_served
-from supervisor.django.nesting import Nesting, committed_aliases, nesting_of
 from supervisor.errors import InvalidJob
+from supervisor.patches.django_nesting import Nesting, committed_aliases, nesting_of
 
 _thread: Final = threading.local()
 
@@ -76,7 +79,7 @@ def _surrounding(usual: str) -> str:
 
 def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
     """Which database gets the task by the caller's *own* blocks and the calls of `on_commit`, if any does."""
-    nestings = {alias: nesting_of(alias) for alias in own}
+    nestings = {alias: nesting_of(connections[alias]) for alias in own}
     for alias in hooks[:1]:
         nestings[alias] = max(Nesting(len(hooks), 0), nestings.get(alias) or Nesting(0, 0))
     around = [alias for alias in nestings if alias != DEFAULT_DB_ALIAS and (alias == usual or belongs(alias))]
@@ -91,7 +94,7 @@ def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
         raise InvalidJob(
             "transaction",
             f"is open in {first!r} and {second!r}, and it is not known which is the inner one. Put 'supervisor.django' "
-            "into INSTALLED_APPS, or enqueue in the transaction of only one of them",
+            "into INSTALLED_APPS and leave the patch django_nesting on, or enqueue in only one of them",
         )
     return first
 
@@ -130,7 +133,9 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
     if served or (alias != DEFAULT_DB_ALIAS and not is_always(usual)):  # the usual queue may be another tenant's
         return True
     if not ((belongs(usual) and was_served(usual)) or _has_apps_of_its_own(alias)):
-        return True
+        if router.routers or not _is_a_side_effect(alias):
+            return True
+        divert(alias, usual)
     if warn:
         warnings.warn(
             f"a task that is enqueued in a transaction of {alias!r} goes to another database, and a rollback does not "
@@ -140,6 +145,15 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
             stacklevel=2,
         )
     return False
+
+
+def _is_a_side_effect(alias: str) -> bool:
+    """Whether the queue in *alias* is only there because Django has migrated every app in that database."""
+    if not apps.is_installed("supervisor.django"):
+        return False
+    if MigrationLoader.migrations_module(LABEL)[0] is None:  # as in tests without migrations
+        return True
+    return any(app == LABEL for app, _ in MigrationRecorder(connections[alias]).applied_migrations())
 
 
 def _has_apps_of_its_own(alias: str) -> bool:

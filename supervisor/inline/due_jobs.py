@@ -150,7 +150,10 @@ def drain(
         check_name("queue", queue)
     seconds = check_seconds("ahead", ahead, MAX_DELAY_S, zero=True)
     check_int("limit", limit, 1, 1_000_000)
-    return carry_out(adapter, _draining(Runs(conn, adapter, where, queue), seconds, limit))
+    ran = carry_out(adapter, _draining(Runs(conn, adapter, where, queue), seconds, limit))
+    if isinstance(ran, list) and (other := adapter.diverted_to()) is not None:
+        ran += drain(other, queue=queue, ahead=ahead, limit=limit, schema=schema)
+    return ran
 
 
 def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | Coroutine[Any, Any, T]:

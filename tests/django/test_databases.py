@@ -151,6 +151,19 @@ def test_a_task_in_a_queue_that_no_service_has_run_comes_with_a_warning(queues):
         enqueue_in("default")
 
 
+@pytest.mark.parametrize("drained", ["default", "two"])
+def test_without_a_router_a_queue_that_django_made_by_the_way_takes_no_task(queues, drained):
+    """Tests that were written for release 0.3.0 drain the other database."""
+    call_command("migrate", "supervisor", database="two", verbosity=0)
+    with pytest.warns(RuntimeWarning, match="goes to another database"):
+        result = enqueue_in("two")
+    assert with_jobs(queues) == ["default"]
+    drain(connections[drained])
+    assert add.get_result(result.id).return_value == 3
+    serve(queues["two"])
+    assert enqueue_in("two").id.startswith("two:")
+
+
 def test_a_result_names_its_database(queues):
     first = add.enqueue(40, 2)
     second = enqueue_in("two")

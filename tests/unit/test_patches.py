@@ -13,7 +13,6 @@ from supervisor.settings import Settings
 
 PACKAGE = Path(patches.__file__).parents[1]
 DECLARED = (PACKAGE / "patches", PACKAGE / "durable" / "inferred")
-PENDING = ("django/nesting.py",)
 LOOKS = {
     *("_getframe", "_current_frames", "currentframe", "walk_stack", "extract_stack", "getouterframes", "get_stack"),
     *("f_back", "f_locals", "f_globals", "f_lasti", "cr_frame", "gi_frame", "ag_frame", "settrace", "setprofile"),
@@ -74,7 +73,7 @@ def test_no_other_code_changes_a_package_or_looks_at_frames():
     found = [
         f"{path.relative_to(PACKAGE)}:{line}: {path.read_text().splitlines()[line - 1].strip()}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        if not any(map(path.is_relative_to, DECLARED)) and not str(path).endswith(PENDING)
+        if not any(map(path.is_relative_to, DECLARED))
         for line in reaches(path.read_text())
     ]
     assert not found, "use a public interface, or declare a patch:\n" + "\n".join(found)

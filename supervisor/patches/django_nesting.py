@@ -1,12 +1,14 @@
 """Which of the open `atomic()` blocks of several databases is the innermost one.
 
-Django keeps a list of blocks for each connection, and no order between two connections. So each connection gets a list
-that numbers its blocks. A function of `on_commit` counts as a block of its database: it is inside the blocks that were
-open when it was called, and around those that it begins.
+Changes: `atomic_blocks` of each connection but the default one becomes a list that numbers its blocks. The stack is
+searched for calls of `on_commit`, each of which counts as a block of its database.
 
-Always true: the default database is left as it is. A project with only that one pays nothing.
+For: Django projects with several databases, in each process that enqueues tasks.
 
-Elsewhere: what follows from the order (surrounding.py).
+Why: A task commits with the innermost transaction, and Django keeps no order between the blocks of two connections.
+
+Without it: A task in the transactions of two databases with queues is refused. One that `on_commit` enqueues goes to
+the database that the router names, or else to the usual one.
 """
 
 from __future__ import annotations
@@ -16,8 +18,11 @@ import sys
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from django.db import DEFAULT_DB_ALIAS, connections
+from supervisor.patches import Patch
 
+patch = Patch(__name__)
+
+_DEFAULT: Final = "default"
 _CALL_HOOKS: Final = frozenset({"run_and_clear_commit_hooks", "on_commit", "captureOnCommitCallbacks"})
 _numbers: Final = itertools.count(1)
 
@@ -48,13 +53,21 @@ class _NumberedBlocks(list[Any]):
 
 def number_blocks(connection: Any, **_: Any) -> None:
     """Note the order of the blocks of *connection* from now on. A receiver of connection_created."""
-    if connection.alias != DEFAULT_DB_ALIAS and not connection.atomic_blocks:
+    if connection.alias != _DEFAULT and not connection.atomic_blocks and patch.on:
+        patch.apply()
         connection.atomic_blocks = _NumberedBlocks()
 
 
-def nesting_of(alias: str) -> Nesting | None:
-    """Where the innermost open block of *alias* is. None if that was not noted."""
-    blocks = connections[alias].atomic_blocks
+@patch.probe
+def _knows_the_hooks() -> bool:
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    return all(hasattr(BaseDatabaseWrapper, name) for name in ("run_and_clear_commit_hooks", "on_commit"))
+
+
+def nesting_of(connection: Any) -> Nesting | None:
+    """Where the innermost open block of *connection* is. None if that was not noted."""
+    blocks = connection.atomic_blocks
     return blocks.nestings.get(len(blocks) - 1) if isinstance(blocks, _NumberedBlocks) else None
 
 
@@ -64,10 +77,10 @@ def committed_aliases() -> list[str]:
     Django itself keeps no note of them.
     """
     found = []
-    frame: FrameType | None = sys._getframe(1)
+    frame: FrameType | None = sys._getframe(1) if patch.on else None
     while frame is not None:
         if frame.f_code.co_name in _CALL_HOOKS and frame.f_globals.get("__name__", "").startswith("django."):
             names = frame.f_locals
-            found.append(str(names["self"].alias if "self" in names else names["using"] or DEFAULT_DB_ALIAS))
+            found.append(str(names["self"].alias if "self" in names else names["using"] or _DEFAULT))
         frame = frame.f_back
     return found
