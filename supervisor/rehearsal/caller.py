@@ -78,6 +78,7 @@ class Rehearsed:
         programs: The programs that it has started.
         written: The files that it has written because they were open already.
         may_call: Whether its handler has `rehearse=True`.
+        may_write, changed: Whether it could change files, as in release 0.2.0, and those that it has changed.
     """
 
     id: int
@@ -94,6 +95,8 @@ class Rehearsed:
     programs: list[str] = field(default_factory=list)
     written: list[str] = field(default_factory=list)
     may_call: bool = False
+    may_write: bool = False
+    changed: list[str] = field(default_factory=list)
 
     @property
     def why(self) -> str:
@@ -123,7 +126,7 @@ class Alike:
     def text(self) -> str:
         """How many jobs would end in this way, and why."""
         why = f": {self.example.why}" if self.example.why and self.end not in GOOD else ""
-        risk = "" if self.example.files_guarded else f". {_UNGUARDED}"
+        risk = "" if self.example.files_guarded or self.example.may_write else f". {_UNGUARDED}"
         return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind}){risk}"
 
     def document(self) -> dict[str, Any]:
@@ -158,6 +161,8 @@ def traces(found: Sequence[Rehearsed]) -> str:
         "runs that did not end": any(one.end in ("killed", "stuck") for one in found),
     }
     said = [f"files that were open already were written: {', '.join(written[:5])}"] if written else []
+    if changed := sorted({path for one in found for path in one.changed}):
+        said.append(f"files were changed: {', '.join(changed[:5])}")
     if unknown := [who for who, applies in doubts.items() if applies]:
         said.append(f"it is unknown what {' and '.join(unknown)} have changed")
     return "; ".join(["their transactions were rolled back", *said]) if said else "nothing was changed"

@@ -25,17 +25,23 @@ from dataclasses import replace
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from supervisor import adapters
+from supervisor import adapters, compatibility
 from supervisor.db.connections.link import refuse_writes
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
+from supervisor.db.schema import expected_release
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.handler import registry
 from supervisor.model.transitions import JobEvent
-from supervisor.rehearsal.file_changes import file_changes, refuse_file_changes, speaks_of_file_refusal
+from supervisor.rehearsal.file_changes import (
+    file_changes,
+    note_file_changes,
+    refuse_file_changes,
+    speaks_of_file_refusal,
+)
 from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
 from supervisor.rehearsal.unseen import Watch
 from supervisor.worker.registry import import_handlers
@@ -46,6 +52,7 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.worker.job_services import Offers
 
+_FILES: Final = "rehearsal_files"
 _USUAL_S: Final = 60.0
 _MOST_S: Final = 600.0
 
@@ -123,12 +130,16 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
     with operator_sql.connect(
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
+        compatibility.expect(expected_release.read(conn, schema))
         used, undone = read_only(conn)
         if not may_call:
             refuse_outside_calls()
         sys.path.insert(0, os.getcwd())
         import_handlers(asked["handlers"])
-        guarded = refuse_file_changes(asked["scratch"])
+        changed: list[str] = []
+        if may_write := compatibility.is_kept(_FILES):
+            note_file_changes(asked["scratch"], changed)
+        guarded = not may_write and refuse_file_changes(asked["scratch"])
         watch = Watch(lambda text: speaks_of_file_refusal(text) or (not may_call and speaks_of_refusal(text)))
         adapter = adapters.of(used)
         for job_id, kind in asked["jobs"]:
@@ -139,6 +150,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             _say(answers, id=job_id, limit_s=_limit(handler))
             outside_calls.clear()
             file_changes.clear()
+            changed.clear()
             watch.begin()
             began = time.monotonic()
             found: Any
@@ -151,7 +163,14 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
                     raise
                 found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
             took = time.monotonic() - began
-            tried = {"calls": outside_calls[:5], "files": file_changes[:5], "files_guarded": guarded}
+            tried = {
+                "calls": outside_calls[:5],
+                "files": file_changes[:5],
+                "files_guarded": guarded,
+                "may_write": may_write,
+            }
+            if changed and compatibility.keeps(_FILES, kind):
+                tried["changed"] = sorted(set(changed))[:5]
             signs = {"refusals": watch.refusals, "programs": watch.programs()[:5], "written": watch.written()[:5]}
             _say(answers, id=job_id, took_s=round(took, 3), may_call=may_call, **tried, **signs, **found)
 

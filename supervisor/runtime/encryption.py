@@ -18,6 +18,7 @@ db/queries/results.py); steps (db/queries/steps.py); a change of the key (db/que
 from __future__ import annotations
 
 import hashlib
+import logging
 import os
 import re
 import zlib
@@ -134,17 +135,20 @@ def keyring() -> Keyring | None:
 
 
 def _of_environment() -> str | None:
-    """The keys that a service would find in this environment. What it would refuse raises ValueError or OSError."""
+    """The keys that a service would find in this environment. Raises ValueError or OSError."""
     found = {name.upper(): value for name, value in os.environ.items()}
     keys, path = found.get(VARIABLE), found.get(f"{VARIABLE}_FILE")
     if keys and path:
         raise ValueError(f"{VARIABLE}_FILE is set too: keep one")
     if path:
         keys = file_text(path)
-    if keys is not None and not keys.strip():
-        what = f"the file {path} is empty" if path else "is set but empty"
-        raise ValueError(f"{what}: give the keys, or unset the variable to store data without encryption")
-    return keys
+    if keys is None or keys.strip():
+        return keys
+    remedy = "give the keys, or unset the variable to store data without encryption"
+    if path:
+        raise ValueError(f"the file {path} is empty: {remedy}")
+    logging.getLogger("supervisor.encryption").warning("%s is empty, so nothing is encrypted: %s", VARIABLE, remedy)
+    return None
 
 
 def seal(text: str) -> str:

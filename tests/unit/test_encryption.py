@@ -71,7 +71,7 @@ def test_payloads_that_only_look_like_it_are_the_users() -> None:
 
 @pytest.mark.parametrize(
     ("variable", "in_file", "why"),
-    [("", None, "set but empty"), (None, "", "is empty"), (None, " \n", "is empty"), (OLD, NEW, "keep one")],
+    [(None, "", "is empty"), (None, " \n", "is empty"), (OLD, NEW, "keep one")],
 )
 def test_a_producer_refuses_the_keys_that_a_service_refuses(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, variable: str | None, in_file: str | None, why: str
@@ -85,6 +85,15 @@ def test_a_producer_refuses_the_keys_that_a_service_refuses(
         with pytest.raises(SettingsInvalid, match=why):
             NewJob("k", {"card": "4711"}).sealed()
     with pytest.raises(SettingsInvalid):
+        Settings.load()
+
+
+def test_with_an_empty_variable_a_producer_warns_once_and_a_service_refuses(monkeypatch, caplog):
+    """A template of an environment often sets variables that are not used."""
+    monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", "")
+    assert [encryption.seal("{}") for _ in range(2)] == ["{}", "{}"]
+    assert caplog.text.count("nothing is encrypted") == 1
+    with pytest.raises(SettingsInvalid, match="set but empty"):
         Settings.load()
 
 

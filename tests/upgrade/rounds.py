@@ -19,5 +19,5 @@ def rounds(seconds: float, pause_s: float) -> Iterator[int]:
         yield number
         if time.monotonic() < until:
             time.sleep(pause_s)
-        elif select.select([sys.stdin], [], [], _SLOW_PAUSE_S)[0]:
+        elif select.select([sys.stdin], [], [], max(pause_s, _SLOW_PAUSE_S))[0]:
             return

@@ -29,7 +29,7 @@ from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
-from supervisor.db.schema import naming
+from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
@@ -188,6 +188,10 @@ class Asker:
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn):
             return Installed(None)
         return Installed(*rows[0]) if rows else Installed(None)
+
+    async def expected_release(self) -> str:
+        """The release whose behaviour the database expects."""
+        return await expected_release.read_async(self._conn, self._schema)
 
     async def identity(self) -> naming.DatabaseIdentity:
         """Which database this is."""

@@ -5,6 +5,7 @@ Rows and indexes hold the values that are defined here, so changing one needs a 
 
 from typing import Final, NamedTuple
 
+from supervisor import compatibility
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
@@ -97,6 +98,7 @@ PLACEHOLDERS: Final = {
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
+    "keep_sql_limits": f"array{[one for one in compatibility.RELEASES if 'sql_limits' in compatibility.kept_by(one)]}",
     "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),

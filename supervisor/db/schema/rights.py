@@ -112,6 +112,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "enqueue_batch": ("producer", "worker"),
     "after_problem": ("producer", "worker"),
     "problem": (),
+    "unless_kept": (),
     "size_problem": (),
     "json_problem": (),
     "check_value": (),

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
+from supervisor import compatibility
 from supervisor.db.queries.doctor import identifier
 from supervisor.db.schema.migrate import check_version, functions_match, known_version
 from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
@@ -52,6 +53,20 @@ async def schema(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok(f"schema {context.schema} is at version {found.version}")]
+
+
+async def release(context: Context) -> Iterable[Verdict]:
+    """Lists the behaviours that are kept from an earlier release."""
+    chosen, stored = context.settings.as_release, await context.db.expected_release()
+    remedies = [f"unset {compatibility.VARIABLE}"] if chosen else []
+    if compatibility.kept_by(stored):
+        remedies.append(f"run `supervisor migrate --as-release {compatibility.LATEST}`")
+    remedy = f"when your handlers are ready for all of these, {' and '.join(remedies)}, and restart the supervisors"
+    kept = [
+        note(f"{name} is as in release {chosen or stored}: {compatibility.difference(name)}", remedy)
+        for name in compatibility.kept_by(chosen or stored)
+    ]
+    return kept or [ok("no behaviour is kept from an earlier release")]
 
 
 async def rights(context: Context) -> Iterable[Verdict]:

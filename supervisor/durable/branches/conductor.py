@@ -161,7 +161,8 @@ class Conductor:
         return Progress(self)
 
     @cached_property
-    def _replay(self) -> Replay:
+    def replay(self) -> Replay:
+        """Gets the run to the stored steps that it does not come to by itself."""
         return Replay(self)
 
     # ---- what branches call
@@ -389,7 +390,7 @@ class Conductor:
                 pending.fresh.popleft()
                 return await self.hand(call)
             return await self._repeat(call)
-        return await (self.progress.act() if self.journal.wanted is None else self._replay.act())
+        return await (self.progress.act() if self.journal.wanted is None else self.replay.act())
 
     async def _repeat(self, first: Call) -> bool:
         """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""

@@ -176,6 +176,7 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
         call: "retry" if _has_waited(conductor, call) else "next"
         for call in causes
         if not _acted_on(call, by_parents=call not in raised)
+        or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
     if raised and not any(call in marks for call in raised):
         conductor.run.handled = raised[0].label

@@ -52,6 +52,10 @@ class Replay:
             "give a renamed step `formerly=`, and keep the old way for old jobs: `if job.version >= 2:`",
         )
 
+    def may_go_another_way(self) -> bool:
+        """Whether a retry tries a step again whose error the handler has acted on, and leaves out stored steps."""
+        return False
+
     def _missed(self) -> str:
         loose = self._of.pending.loose
         instead = f", but to {loose[0].name!r}" if loose else ""
@@ -75,6 +79,8 @@ class Replay:
         of = self._of
         pending = of.pending
         if (failed := self._acted_on(wanted)) is not None:
+            if self.may_go_another_way():
+                return await of.progress.act(new=False)
             pending.tentative.remove(failed)
             failed.handled, failed.step = True, failed.stored._replace(again=None)
             of.notes.add(failed)

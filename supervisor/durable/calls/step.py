@@ -151,20 +151,29 @@ class StepFunction:
         return value
 
     def _encoded(self, value: object) -> tuple[str, Any]:
+        """The text of *value*, and what is read back from it. Raises Unstorable."""
         if (text := self.form.as_it_is(value)) is not None:
             return text, value
-        try:
-            return self._stored(value, by_name=False)
-        except Unstorable:  # a model may write other fields than it reads
-            return self._stored(value, by_name=True)
+        call, lossy = self.call, None
+        for by_name in (False, True):  # a model may write other fields than it reads
+            try:
+                text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
+                read = self.form.decode(text)
+            except Unstorable as error:
+                refusal = error
+                continue
+            if call.in_series or (loss := first_loss(value, read)) is None:
+                return text, read
+            lossy, refusal = lossy or (text, read), Unstorable(loss)
+        if lossy is not None and self.steps.conductor.journal.keeps("lossy_value"):
+            return lossy
+        raise refusal
 
-    def _stored(self, value: object, *, by_name: bool) -> tuple[str, Any]:
-        """The text of *value*, and what is read back from it. Raises Unstorable."""
-        text = self.form.encode(value, field="its value", max_bytes=self.call.max_bytes, nul=True, by_name=by_name)
-        read = self.form.decode(text)
-        if not self.call.in_series and (loss := first_loss(value, read)) is not None:
-            raise Unstorable(loss)
-        return text, read
+    def _ends_the_run(self, error: BaseException, *, finding: bool) -> bool:
+        """Whether the handler must not get *error*, because in memory it would not."""
+        if isinstance(error, InDoubt):
+            return not self.steps.conductor.journal.keeps("caught_doubt")
+        return finding or isinstance(error, InvalidStep)
 
     def _failed(self, error: BaseException, one: Try) -> Procedure:
         call, conductor, began, finding = self.call, self.steps.conductor, one.began, one.finds
@@ -178,7 +187,7 @@ class StepFunction:
         if counts and (tried := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
             yield conductor.pause(call, max(least_s, _wait_s(self.backoff, tried)))
-        elif finding or isinstance(error, InDoubt | InvalidStep):  # in memory, the handler would not get this error
+        elif self._ends_the_run(error, finding=finding):
             call.ends("begun", None, ran_s, text if counts else None)
             call.pause_s = least_s
             yield conductor.stop_at(call, error, note=True)

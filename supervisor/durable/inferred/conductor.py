@@ -63,7 +63,8 @@ class InferredConductor(Conductor):
         return InferredUnwinding(self.run, self.tree)
 
     @cached_property
-    def _replay(self) -> Stuck:
+    def replay(self) -> Stuck:
+        """It also guesses why the run does not come to a step."""
         return Stuck(self, self.journal, self.rest, self._at_locks)
 
     # ---- locks and time limits

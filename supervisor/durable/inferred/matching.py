@@ -15,7 +15,6 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final
 
-from supervisor import compatibility
 from supervisor.db.queries.steps import Identity, StoredStep
 from supervisor.durable.branches.tree import Tree, lineages_of, upwards
 from supervisor.durable.inferred.branch_states import BranchStates
@@ -141,7 +140,7 @@ class InferredJournal(Journal):
         if best is None:
             return False
         if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
-            if best is own and (self.begun_by_0_2 or compatibility.keeps("changed_arguments", self.kind)):
+            if best is own and self.keeps("changed_arguments"):
                 return self._take(best, entry)
             raise Unsure(
                 entry.step,

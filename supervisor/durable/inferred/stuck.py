@@ -85,6 +85,10 @@ class Stuck(Replay):
             return True
         return await of.progress.act()
 
+    def may_go_another_way(self) -> bool:
+        """It may in the programs of release 0.2.0, which has stored no errors."""
+        return self._journal.keeps("handled_error")
+
     def _match(self) -> bool:
         pending, journal = self._of.pending, self._journal
         matched = False
@@ -106,7 +110,7 @@ class Stuck(Replay):
         if not self._journal.skips:
             self._journal.skip()
             reason = self._missed()
-            if self._journal.must_repeat:
+            if self._journal.must_repeat and not self.may_go_another_way():
                 raise Unsure(
                     wanted.step,
                     f"{reason}, although the code is the same. Whatever decides the handler's way has to come from a "

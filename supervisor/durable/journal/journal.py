@@ -111,6 +111,10 @@ class Journal:
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self._due: list[tuple[float, int, int, Call]] = []
 
+    def keeps(self, point: str) -> bool:
+        """Whether this job has the old behaviour in a *point* of compatibility.py."""
+        return self.begun_by_0_2 or compatibility.keeps(point, self.kind)
+
     # ---- which step belongs to which call
 
     def claim(self, call: Call) -> bool:
@@ -195,9 +199,7 @@ class Journal:
         """Put the *jobs* of a gather into the order in which they are stored. Raises Unsure."""
         if places := places_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
             call.jobs = [jobs[place] for place in places]
-        elif are_other_places(call.digest, entry.origin.digest) and not (
-            self.begun_by_0_2 or compatibility.keeps("changed_gather", self.kind)
-        ):
+        elif are_other_places(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
             raise Unsure(
                 entry.step,
                 "it now has another number of jobs, or release 0.3.0 has stored them in another order, so their "

@@ -3,6 +3,19 @@
 --
 -- What must hold   Nothing that Python has accepted is refused here: that would abort the caller's transaction.
 
+-- unless_kept: return the problem of a value beyond a limit, or warn of it if the database keeps the point sql_limits
+-- (supervisor/compatibility.py). Internal.
+create or replace function {schema}.unless_kept(p_problem text) returns text
+language plpgsql stable strict as $fn$
+begin
+    if not exists (select from {schema}.migration m where m.as_release = any ({keep_sql_limits})) then
+        return p_problem;
+    end if;
+    raise warning '%', p_problem using hint = 'It is accepted only because this database expects an earlier release.';
+    return null;
+end
+$fn$;
+
 -- size_problem: describe a JSON text that has more than p_most bytes; null if it has not. Internal.
 --
 -- Python measures its own compact text. So the spaces and the zeros that jsonb adds do not count, and neither does the
@@ -37,8 +50,8 @@ create or replace function {schema}.json_problem(p_field text, p_value jsonb, p_
 language sql stable as $fn$
     select case
         when pg_column_size(p_value) < {small_json} then null
-        when p_value @? {too_deep} then p_field || ' is nested deeper than {max_depth} levels'
-        else {schema}.size_problem(p_field, p_value::text, p_most)
+        else {schema}.unless_kept(case when p_value @? {too_deep} then p_field || ' is nested deeper than {max_depth} levels'
+                                       else {schema}.size_problem(p_field, p_value::text, p_most) end)
     end
 $fn$;
 
@@ -48,7 +61,7 @@ $fn$;
 create or replace function {schema}.name_problem(p_field text, p_name text) returns text
 language plpgsql stable as $fn$
 begin
-    return case
+    return {schema}.unless_kept(case
         when p_name collate "C" !~ '[^!-~]' then null
         when p_name collate "C" ~ case when getdatabaseencoding() = 'UTF8' then E'[\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]'
                                        else E'[\\u0001-\\u001f\\u007f]' end
@@ -56,7 +69,7 @@ begin
         when (left(p_name, 1) || right(p_name, 1)) collate "C"
              ~ case when getdatabaseencoding() = 'UTF8' then E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]' else ' ' end
             then p_field || ' must not begin or end with a space'
-    end;
+    end);
 end
 $fn$;
 
@@ -95,8 +108,8 @@ $fn$;
 
 -- delay_problem: describe a delay that is too long; null if it is not. Internal; PostgreSQL inlines it.
 create or replace function {schema}.delay_problem(p_delay_s float8) returns text
-language sql immutable as $fn$
-    select case when p_delay_s > 316224000 then 'delay must be at most 3660 days. For a later time, give run_at' end
+language sql stable as $fn$
+    select case when p_delay_s > 316224000 then {schema}.unless_kept('delay must be at most 3660 days. For a later time, give run_at') end
 $fn$;
 
 -- check_value: raise 22023 if the value of a signal or of a step is too large or too deep. Internal.
@@ -109,7 +122,7 @@ begin
     if v_problem is null and replace(p_value::text, E'\\u', E'\\n')::jsonb @? {too_deep} then
         v_problem := 'value is nested deeper than {max_depth} levels';
     end if;
-    if v_problem is not null then
+    if {schema}.unless_kept(v_problem) is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
 end
