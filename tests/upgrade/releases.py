@@ -116,7 +116,8 @@ def newer() -> Release:
 
 
 def _unpack(commit: str, root: Path) -> None:
-    package = _git("archive", commit, "supervisor")
+    second_name = (_git("ls-tree", "--name-only", commit, "pg_supervisor") or b"").decode().split()
+    package = _git("archive", commit, "supervisor", *second_name)
     if package is None:
         pytest.fail(
             f"commit {commit}, the published release, is not in this clone, so nothing shows that it runs beside this"
