@@ -60,7 +60,8 @@ def _package() -> ModuleType:
             found = places[0] if places else package.__file__
             raise ImportError(f"{found} hides the package 'supervisor' of pg-supervisor: rename it")
         package.__path__ = [os.path.join(os.path.dirname(os.path.dirname(__file__)), "supervisor"), *places]
-    import_module("supervisor.patches.namesake").complete(package)
+    if "_complete" not in vars(package):  # our own __init__.py has not run
+        import_module("supervisor.patches.namesake").complete(package)
     return package
 
 
