@@ -14,7 +14,7 @@ from supervisor.db.queries.steps import StepNote
 from supervisor.durable import host
 from supervisor.durable.calls.step import is_out_of_time
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.durable.calls.transaction import Block, writes_of_caller
+from supervisor.durable.calls.transaction import StepBlock, writes_of_caller
 from supervisor.durable.host import Store
 from supervisor.durable.inferred.root import InferredRoot
 from supervisor.durable.root import Root
@@ -119,7 +119,7 @@ class WorkerRunServices:
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
         """A transaction that commits together with the step that the caller is in, or else with the end of the job."""
         if (writes := writes_of_caller(self._run)) is not None:
-            return Block(writes, lend)
+            return StepBlock(writes, lend)
         return FinishingTransaction([self._run], self._offers.transactions.on(lend))
 
     def transaction_of_all(self) -> FinishingTransaction:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import none_for_cursor
 from supervisor.db.connections.cancelling import cancelled_when
-from supervisor.durable.calls.transaction import Block, Writes
+from supervisor.durable.calls.transaction import StepBlock, Writes
 from supervisor.errors import InvalidStep
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import Found
@@ -96,13 +96,13 @@ class Try(Writes):
     # ---- the function of a `step_transaction`
 
     def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-        with Block(self) as conn, self._in_time():
+        with StepBlock(self) as conn, self._in_time():
             left_s = self.call.limit_at - time.monotonic()
             with cancelled_when(conn, self._is_late, after_s=left_s) if left_s < float("inf") else nullcontext():
                 return none_for_cursor(function(conn, *args))
 
     async def _with_async(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-        async with Block(self) as conn:
+        async with StepBlock(self) as conn:
             with self._in_time():
                 return none_for_cursor(await function(conn, *args))
 

@@ -175,7 +175,7 @@ def writes_of_caller(run: Run) -> Writes | None:
     return writes if isinstance(writes, Writes) and writes.run is run else None
 
 
-class Block(InStep):
+class StepBlock(InStep):
     """What `job.transaction()`, `job_session` and `job_atomic` are in a step."""
 
     def __init__(self, writes: Writes, lend: Lend | None = None) -> None:
