@@ -23,6 +23,8 @@ help: ## Show this list
 	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
+	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a minute of them"
+	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
@@ -92,6 +94,15 @@ debezium-download:
 citus:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m pytest tests/citus/crashes.py tests/citus/set_ups.py $(ARGS)
+
+.PHONY: released upgrades
+released:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.released -n $(JOBS) --dist loadfile $(ARGS)
+
+upgrades:
+	@sh scripts/venv.sh dev
+	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/upgrade/test_rolling.py tests/upgrade/test_under_load.py $(ARGS)
 
 chaos:
 	@sh scripts/venv.sh dev

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import psycopg
 import pytest
@@ -15,6 +16,7 @@ from supervisor.errors import SettingsInvalid
 from supervisor.testing import run
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.support.service import ROOT
 from tests.upgrade.releases import restore
 from tests.upgrade.test_stored import upgrade
 
@@ -40,6 +42,24 @@ def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch
     upgrade(blank_db, release, as_script)
     assert expected_release.read(blank_db.connect(), "supervisor") == expected
     assert migrate(blank_db.conninfo, as_release="0.4.0").as_release == "0.4"
+
+
+def test_the_manual_has_the_table_and_one_module_asks_for_each_point():
+    rows = re.findall(r"^\| `(\w+)` \| (.+) \| (.+) \| (.+) \|$", (ROOT / "docs/upgrades.md").read_text(), re.MULTILINE)
+    assert rows == [(name, *point[:3]) for name, point in compatibility.POINTS.items()]
+    sources = [file.read_text() for file in (ROOT / "supervisor").rglob("*.py") if file.name != "compatibility.py"]
+    asking = {
+        name: sum(f'"{name}"' in text or f"'{name}'" in text for text in sources) for name in compatibility.POINTS
+    }
+    assert asking == dict.fromkeys(compatibility.POINTS, 1)
+
+
+def test_the_changelog_asks_for_five_things_at_most_before_an_upgrade():
+    _, *releases, _first = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
+    for release in filter(lambda text: text.strip() != "Unreleased", releases):
+        parts = release.split("\n### ")[1:]
+        assert [part.split("\n")[0] for part in parts] == ["Before you upgrade", "New", "Corrected results"]
+        assert len(re.findall(r"^ *\* ", parts[0], re.MULTILINE)) <= 5
 
 
 def test_a_new_database_keeps_nothing(stage):

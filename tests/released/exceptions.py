@@ -1,0 +1,2 @@
+def left_out(release):
+    return []
