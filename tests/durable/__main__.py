@@ -1,4 +1,7 @@
-"""Run random handlers durably and in memory. Exits with 1 if one is wrong, or if over 1 % are refused."""
+"""Run random handlers durably and in memory.
+
+Exits with 1 if one is wrong, if one is refused that is strict or names its items, or if over 1 % are refused.
+"""
 
 import argparse
 import atexit
@@ -18,6 +21,8 @@ from tests.durable.programs.judge import judge
 from tests.durable.programs.served import serve
 from tests.durable.programs.shrink import shrink
 from tests.durable.programs.source import source
+from tests.durable.programs.start import wrap_threads
+from tests.durable.programs.vary import varied
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.servers import Servers
@@ -33,9 +38,10 @@ def _asked():
     words.add_argument("--programs", type=int, default=300)
     words.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--only", type=int, nargs="+", help="only the programs of these numbers, cut at every point")
-    words.add_argument("--everywhere", type=int, default=100, help="one of so many programs is cut at every point")
+    words.add_argument("--everywhere", type=int, default=101, help="one of so many programs is cut at every point")
     words.add_argument("--service", action="store_true", help="on a service, with kills, stops and cancels")
     words.add_argument("--previous", action="store_true", help="against the published release")
+    words.add_argument("--unvaried", action="store_true", help="only plain asyncio and threads, none strict")
     words.add_argument("--show", type=int, default=3, help="how many wrong and how many refused programs are printed")
     words.add_argument("--shrink-s", type=float, default=30, help="how long each of these is made smaller")
     words.add_argument("--hangs-s", type=float, default=30, help="a job that takes so long without a service is wrong")
@@ -56,6 +62,9 @@ def main() -> int:
     proc.adopt_orphans()
     numbers = asked.only or range(asked.programs)
     programs = {number: generate(asked.seed, number, previous=asked.previous) for number in numbers}
+    if not (asked.unvaried or asked.previous):
+        programs = {number: varied(program, asked.seed, number) for number, program in programs.items()}
+        wrap_threads()
     servers, began = Servers(), time.monotonic()
     try:
         server = servers.get(asked.pg)

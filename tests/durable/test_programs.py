@@ -24,10 +24,17 @@ def run(*words):
 @pytest.mark.timeout(20_000 if FULL else 600)
 @pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
 def test_random_programs_do_what_they_do_in_memory(where, count):
-    _, figures, said = run(*where, *f"--programs {count} --seed 1 --everywhere 200 --shrink-s 0".split())
+    _, figures, said = run(*where, *f"--programs {count} --seed 1 --everywhere 200 --shrink-s 0 --unvaried".split())
     assert (figures.get("programs"), figures.get("wrong")) == (count, 0), said
     assert figures["refused"] <= math.ceil(count / 100), said
     assert figures["cuts"] > count, said
+
+
+@pytest.mark.timeout(20_000 if FULL else 600)
+@pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
+def test_so_do_those_that_are_strict_name_their_items_or_are_undone(where, count):
+    code, figures, said = run(*where, *f"--programs {count} --seed 2 --everywhere 199 --shrink-s 0".split())
+    assert (code, figures.get("programs")) == (0, count), said
 
 
 @pytest.mark.timeout(400)

@@ -6,10 +6,12 @@ python -m tests.durable --programs 200 --seed 1 --previous      against the publ
 
 tree.py        what a program is made of, and which programs have a defined outcome
 generate.py    a program from a seed
+vary.py        its ways: strict, with items, undone, edited, beside a neighbour
 source.py      a program as Python source
 shrink.py      the smallest program that is still wrong
 world.py       what programs call: a provider that writes everything into a ledger
 handlers.py    the handlers that run a program as a job
+start.py       the start of each run; the two editions and neighbour.py serve it
 in_memory.py   the oracle: the same source with a stand-in for `job`
 patient.py     the oracle's races, which end as they did for the job
 judge.py       compares a job with the oracle: right, refused or wrong

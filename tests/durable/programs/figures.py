@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from tests.durable.programs.judge import Verdict
+from tests.durable.programs.tree import ways_of
 
 MOST_REFUSED = 0.01
 
@@ -17,6 +18,7 @@ class Figures:
     runs: int = 0
     effects: int = 0
     dead: int = 0
+    ways: Counter = field(default_factory=Counter)
     faults: Counter = field(default_factory=Counter)
     wrong: dict[int, Verdict] = field(default_factory=dict)
     refused: dict[int, Verdict] = field(default_factory=dict)
@@ -33,17 +35,19 @@ class Figures:
             self.faults.update(cut.partition(" after ")[0] for cut in job.cuts if cut.startswith(("cancel", "drain")))
             if verdict.word != "right":
                 getattr(self, verdict.word).setdefault(number, verdict)
+        self.ways.update(ways_of(job.source))
         if number in self.wrong:
             self.refused.pop(number, None)
 
     @property
     def good(self):
-        return not self.wrong and len(self.refused) <= MOST_REFUSED * self.programs
+        explicit = any({"items", "strict"} & set(ways_of(one.job.source)) for one in self.refused.values())
+        return not self.wrong and not explicit and len(self.refused) <= MOST_REFUSED * self.programs
 
     def text(self):
         return "\n".join(
             [
-                f"programs  {self.programs}",
+                f"programs  {self.programs} {dict(self.ways) or ''}",
                 f"jobs      {self.jobs} ({self.dead} dead, as their program raises in memory)",
                 f"effects   {self.effects}",
                 f"runs      {self.runs}",

@@ -1,37 +1,46 @@
 """The handlers that run a program as a job."""
 
+from itertools import product
+
+import supervisor
 from supervisor import Cancel, Job, NewJob, handler
-from tests.durable.programs.world import Boom, World, function_of, ledger_of
+from tests.durable.programs import first_edition
+from tests.durable.programs.tree import ways_of
+from tests.durable.programs.world import Boom, World, ledger_of, mix
 
 _OPTIONS = {"result_for": 86_400, "max_attempts": 5, "max_crashes": 1000}
+_OF_HANDLER = ("edited", "strict", "undone")
+"""The ways that need a handler of their own."""
 
 
 def job_of(source, trial, short_s, find_after_s):
-    kind = "program.async" if source.startswith("async") else "program.plain"
+    kind = _kind("async" if source.startswith("async") else "plain", ways_of(source))
     arguments = {"source": source, "trial": trial, "short_s": short_s, "find_after_s": find_after_s}
     return NewJob(kind, arguments, max_attempts=_OPTIONS["max_attempts"], max_crashes=_OPTIONS["max_crashes"])
 
 
-def _world(job, **arguments):
-    world = World(job, ledger_of(arguments["trial"]), arguments)
-    world.begin()
-    return world
+def _kind(colour, ways):
+    return ".".join(["program", colour, *(way for way in _OF_HANDLER if way in ways)])
 
 
-@handler("program.async", **_OPTIONS)
-async def run_async(
-    job: Job, source: str, trial: str, short_s: float, find_after_s: float | None, round: int = 0, x: int = 0
-) -> int:
-    world = _world(job, source=source, trial=trial, short_s=short_s, find_after_s=find_after_s)
-    return await function_of(source, short_s, find_after_s)(job, world, round, x)
+def _declare(ways, **options):
+    for colour in ("async", "plain"):
+        handler(_kind(colour, ways), **_OPTIONS, **options)(getattr(first_edition, f"run_{colour}"))
 
 
-@handler("program.plain", **_OPTIONS)
-def run_plain(
-    job: Job, source: str, trial: str, short_s: float, find_after_s: float | None, round: int = 0, x: int = 0
-) -> int:
-    world = _world(job, source=source, trial=trial, short_s=short_s, find_after_s=find_after_s)
-    return function_of(source, short_s, find_after_s)(job, world, round, x)
+if hasattr(Job, "spawn"):
+
+    @handler("program.undo", replay="strict", max_crashes=1000)
+    def undo_one(job: Job, ended: supervisor.Ended) -> None:
+        if "gives up" in (ended.error or "") and ended.status == "dead":
+            world = World(job, ledger_of(ended.payload["trial"]), ended.payload)
+            steps = sorted(ended.steps, key=lambda step: mix(step.value))
+            job.undo(steps[0], world.undo, steps[0].value)
+
+    for ways in product(*((None, way) for way in _OF_HANDLER)):
+        _declare(ways, replay="strict" if "strict" in ways else None, when_dead=undo_one if "undone" in ways else None)
+else:
+    _declare(())
 
 
 @handler("program.child")

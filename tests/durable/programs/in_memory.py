@@ -51,6 +51,8 @@ def expected(source, seen, overcome) -> Expected:
     job = _stand_in(source)(seen)
     world = _OracleWorld(job, ledger, overcome)
     result, error = _run(function_of(source, _SHORT_S, None, asyncio=races), job, world, races.finish)
+    for scope in job.background:
+        scope.cut = error is not None
     return Expected(ledger.effects, result, error)
 
 
@@ -110,10 +112,14 @@ class _Effects(Ledger):
 class _InMemory(World):
     """The next message is always there."""
 
-    def _receive(self, job, topic):
+    def _receive(self, job, topic, **item):
         return job.receive(topic)
 
-    impatient = impatient_plain = limited = raced = _receive
+    impatient = impatient_plain = limited = raced = until = until_plain = _receive
+    limited_by_job = limited_by_job_plain = raced_by_job = raced_by_job_plain = _receive
+
+    def give_up_once(self):
+        pass
 
 
 class _OracleWorld(_InMemory):
@@ -135,7 +141,7 @@ class _OracleWorld(_InMemory):
         patient.race.set(label)
 
 
-class _Job:
+class _Job(patient.PatientJob):
     """Stands for `job` in an async program. *seen* is None under the real asyncio, where waits take time."""
 
     token = 1
@@ -143,13 +149,13 @@ class _Job:
     def __init__(self, seen):
         self.rows = []
         self.world = None
-        self._seen = seen
+        super().__init__(seen, LONG_S)
         self._received = Counter()
 
-    def step_key(self, name):
+    def step_key(self, name, item=None):
         return None
 
-    async def step(self, name, function, *arguments, find=None, attempts=1, backoff=None, timeout=None):
+    async def step(self, name, function, *arguments, find=None, attempts=1, backoff=None, timeout=None, item=None):
         for _ in range(attempts - 1):
             with suppress(Boom):
                 return await _called(function, arguments)
@@ -158,19 +164,27 @@ class _Job:
     def undo(self, finished, *arguments, **options):
         return self.step(finished.name, *arguments, **options)
 
-    def step_transaction(self, name, timeout=None):
-        return _Transaction(self.rows)
+    def step_transaction(self, name, function=None, *arguments, timeout=None, item=None):
+        return function(_Transaction(self.rows), *arguments) if function else _Transaction(self.rows)
 
-    async def sleep(self, name, seconds):
+    def uuid(self, item=None):
+        pass
+
+    random = uuid
+
+    async def now(self, item=None):
+        pass
+
+    async def sleep(self, name, seconds, item=None):
         if self._seen is None:
             await asyncio.sleep(seconds)
         elif seconds >= LONG_S:
             raise patient.Never
 
-    async def wait_for(self, signal, timeout=None):
+    async def wait_for(self, signal, timeout=None, item=None):
         return (await _Job.wait_for_first(self, [signal], timeout)).value
 
-    async def wait_for_first(self, signals, timeout=None):
+    async def wait_for_first(self, signals, timeout=None, item=None):
         sent = [name for name in ("early", *LATE_SIGNALS) if self.world.signal(name) in signals]
         seen = (self._seen or {}).get(patient.race.get())
         too_late = "early" not in sent and seen == "timeout" and timeout is not None and timeout < LONG_S
@@ -180,11 +194,11 @@ class _Job:
         name = seen if seen in sent else sent[0]
         return _First(self.world.signal(name), name)
 
-    async def receive(self, topic):
+    async def receive(self, topic, item=None):
         self._received[topic] += 1
         return self._received[topic] - 1
 
-    async def gather(self, name, jobs):
+    async def gather(self, name, jobs, item=None):
         children = [job.payload for job in jobs]
         if any(child["fails"] for child in children):
             raise JobsFailed(name, [], len(jobs))
@@ -206,6 +220,8 @@ def _blocking(method):
 class _PlainJob(_Job):
     step, sleep, gather, receive = map(_blocking, (_Job.step, _Job.sleep, _Job.gather, _Job.receive))
     wait_for, wait_for_first = map(_blocking, (_Job.wait_for, _Job.wait_for_first))
+    now, wait_all, wait_first = map(_blocking, (_Job.now, _Job.wait_all, _Job.wait_first))
+    is_plain = True
 
 
 class _Transaction:

@@ -9,12 +9,12 @@ A call may be repeated only if its run was killed before the handler got its val
 
 import re
 from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
 from tests.durable.programs.in_memory import expected
-from tests.durable.programs.tree import ALWAYS
+from tests.durable.programs.tree import ALWAYS, ways_of
 from tests.durable.programs.world import Boom, Event
 
 
@@ -79,6 +79,37 @@ def _shown(event):
 
 
 def judge(job: Observed) -> Verdict:
+    undo = next((place for place, one in enumerate(job.events) if one.what == "undo"), None)
+    if undo is None:
+        return _judged(job)
+    before, after = (replace(job, events=events) for events in (job.events[:undo], job.events[undo:]))
+    word, findings, _ = _judged(before)
+    harm = [*_repeats(after), *_keys(after), *_after_undo(before, after, job.events[undo].label)]
+    return Verdict("wrong" if harm else word, harm + findings, job)
+
+
+def _after_undo(before, after, undone):
+    """The undone call is repeated with a new key. Any other is repeated only if it followed, and keeps its key."""
+    first, again = before.of("call"), after.of("call")
+    if undone not in again and after.status == "done":
+        yield f"{undone} was undone, and not repeated"
+    for label, [call, *_] in again.items():
+        if label not in first or call.value != first[label][0].value:
+            yield f"{label} with {call.value} is an effect too many"
+        elif call.key is not None and (call.key == first[label][0].key) == (label == undone):
+            yield f"{label} has {'the same' if label == undone else 'another'} key after the undo of {undone}"
+        elif before.events.index(first[label][-1]) < before.events.index(first[undone][-1]) or (
+            {"explicit", "items"} <= set(ways_of(before.source)) and _are_siblings(label, undone)
+        ):
+            yield f"{label} was repeated, though it did not follow from {undone}"
+
+
+def _are_siblings(*labels):
+    one, other = (label.partition(":")[0] for label in labels)
+    return one != other and re.sub(r"(?<=\d)[a-d]", "", one) == re.sub(r"(?<=\d)[a-d]", "", other)
+
+
+def _judged(job):
     seen = {label: events[-1].value for label, events in job.of("saw").items()}
     effects = Counter({(one.label, one.value) for one in job.events if one.what == "call"}) + Counter(job.rows)
     oracle = expected(job.source, seen, {label for label, _ in effects})

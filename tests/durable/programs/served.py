@@ -22,7 +22,7 @@ from tests.durable.programs.handlers import job_of
 from tests.durable.programs.judge import Observed
 from tests.support.service import Service
 
-HANDLERS = "tests.durable.programs.handlers"
+HANDLERS = "tests.durable.programs.handlers,tests.durable.programs.neighbour"
 _SHORT_S = 0.1
 _FIND_AFTER_S = 0.2
 _AT_ONCE = 25
@@ -32,7 +32,7 @@ _STILL_S = 60.0
 _JOBS = """
 select id, status::text, last_error,
        (select d.reason from supervisor.dead_letter d where d.id = j.id)
-  from supervisor.jobs j where kind in ('program.async', 'program.plain')
+  from supervisor.jobs j where kind ~ '^program.(async|plain)'
 """
 
 
@@ -68,14 +68,14 @@ class Batch:
             self._unsent.remove(one)
 
     def living(self, conn):
-        rows = conn.execute("select id from supervisor.job where kind in ('program.async', 'program.plain')")
+        rows = conn.execute("select id from supervisor.job where kind ~ '^program.(async|plain)'")
         return [job for (job,) in rows]
 
     def retry(self, conn):
         """Retry each cancelled job, and each dead one once. Returns how many there were."""
         ended = conn.execute(
             "select id, status::text, reason, last_error from supervisor.dead_letter"
-            " where kind in ('program.async', 'program.plain') and (status = 'cancelled' or id <> all (%s::bigint[]))",
+            " where kind ~ '^program.(async|plain)' and (status = 'cancelled' or id <> all (%s::bigint[]))",
             [list(self._retried)],
         ).fetchall()
         for job, status, reason, error in ended:

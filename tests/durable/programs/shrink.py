@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from tests.durable.programs.tree import Program, is_defined
 
-_NEEDED = {"wait": ("signal", "timeout"), "first": ("signals", "timeout")}
+_NEEDED = {"wait": ("signal", "timeout"), "chance": ("call",), "first": ("signals", "timeout")}
 _LEAST_BLOCKS = {"together": 1, "race": 1, "as_completed": 2}
 
 
@@ -28,6 +28,8 @@ def shrink(program: Program, is_wrong: Callable[[Program], object], limit_s: flo
 def _programs(program) -> Iterator[Program]:
     if program.restarts:
         yield replace(program, restarts=program.restarts - 1)
+    for way in {"edited", "wrapped"}.intersection(program.ways):
+        yield replace(program, ways=tuple(one for one in program.ways if one != way))
     for body in _blocks(program.body):
         yield replace(program, body=body)
 

@@ -40,7 +40,7 @@ class _At(NamedTuple):
 
 
 def source(program: Program) -> str:
-    return _Writer(program.plain).program(program)
+    return (_ExplicitWriter if "explicit" in program.ways else _Writer)(program.plain, program.ways).program(program)
 
 
 def _counted(counters):
@@ -56,7 +56,8 @@ def _fails(node):
 
 
 class _Writer:
-    def __init__(self, plain):
+    def __init__(self, plain, ways):
+        self.ways = ways
         self.plain = plain
         self.async_, self.await_ = ("", "") if plain else ("async ", "await ")
         self.lines = []
@@ -68,7 +69,11 @@ class _Writer:
             if program.restarts:
                 with self.suite(f"if round < {program.restarts}:"):
                     self.line("job.restart(**w.arguments, round=round + 1, x=x)")
+            if "undone" in self.ways:
+                self.line("w.give_up_once()")
             self.line("return x")
+        if self.ways:
+            self.line(f"# ways: {' '.join(self.ways)}")
         return "\n".join(self.lines) + "\n"
 
     def line(self, text):
@@ -93,17 +98,21 @@ class _Writer:
     def name(self, node, at, *, has_arguments=False):
         """A step without arguments has its item in its name: nothing else tells the uses of a pool apart."""
         name = f"{node.kind} {node['name'] or node.number}"
-        return _text(name if has_arguments else name + _counted(at.items))
+        return _text(name if has_arguments or "items" in self.ways else name + _counted(at.items))
+
+    def item(self, at):
+        """The last argument of a call."""
+        return f", item={_text(at.branch + _counted(at.counters))}" if "items" in self.ways else ""
 
     def step_call(self, node, at, fails=None):
         name = self.name(node, at, has_arguments=True)
         function = "w.call" if self.plain == bool(node["other_colour"]) else "w.call_plain"
-        label = f"Hidden({at.label(node)})" if node["hidden"] and not at.items else at.label(node)
+        label = f"Hidden({at.label(node)})" if node["hidden"] and (self.item(at) or not at.items) else at.label(node)
         arguments = [label, at.x, fails or _fails(node) or 0, None, "w.clock()" if node["clock"] else None]
         if node["guard"] == "key inside":
             function, arguments[3] = f"{function}_with_key", name
         elif node["guard"] == "key as argument":
-            arguments[3] = f"job.step_key({name})"
+            arguments[3] = f"job.step_key({name}{self.item(at)})"
         while not arguments[-1]:
             arguments.pop()
         given = ", ".join(map(str, arguments))
@@ -121,15 +130,20 @@ class _Writer:
         if node["limited"]:
             words.append("timeout=LONG")
         if node["undoes"] and node["guard"] in (None, "find"):
-            return f"job.undo(w.finished({name}), {', '.join(words[1:])})"
-        return f"job.step({', '.join(words)})"
+            return f"job.undo(w.finished({name}), {', '.join(words[1:])}{self.item(at)})"
+        return f"job.step({', '.join(words)}{self.item(at)})"
 
     def step_(self, node, at, fails=None):
         self.line(f"{at.x} = w.saw({at.label(node)}, {self.await_}{self.step_call(node, at, fails)})")
 
     def transaction_(self, node, at, fails=None):
         step, label = f"step{node.number}", at.label(node)
-        limit = ", timeout=LONG" if node["limited"] else ""
+        limit = (", timeout=LONG" if node["limited"] else "") + self.item(at)
+        if "functions" in self.ways:
+            write = f"w.write{'_plain' * self.plain}, {label}, {at.x}, {fails or _fails(node) or 0}"
+            call = f"job.step_transaction({self.name(node, at, has_arguments=True)}, {write}{limit})"
+            self.line(f"{at.x} = w.saw({label}, {self.await_}{call})")
+            return
         self.line(f"{step} = job.step_transaction({self.name(node, at)}{limit})")
         with self.suite(f"{self.async_}with {step} as conn:"):
             self.line(f"{self.await_}conn.execute(INSERT, [w.trial, {label}, {at.x}])")
@@ -149,18 +163,19 @@ class _Writer:
 
     def sleep_call(self, node, at):
         times = f"{1 + node['longer']} * " if node["longer"] else ""
-        return f"job.sleep({self.name(node, at)}, {times}SHORT)"
+        return f"job.sleep({self.name(node, at)}, {times}SHORT{self.item(at)})"
 
     def sleep_(self, node, at):
         self.line(self.await_ + self.sleep_call(node, at))
 
     def wait_(self, node, at):
-        call = f'job.wait_for(w.signal("{node["signal"]}"), timeout={node["timeout"]})'
+        call = f'job.wait_for(w.signal("{node["signal"]}"), timeout={node["timeout"]}{self.item(at)})'
         self.waited(node, at, f"{self.await_}{call}")
 
     def first_(self, node, at):
         signals = ", ".join(f'w.signal("{signal}")' for signal in node["signals"])
-        self.waited(node, at, f"w.first({self.await_}job.wait_for_first([{signals}], timeout={node['timeout']}))")
+        call = f"job.wait_for_first([{signals}], timeout={node['timeout']}{self.item(at)})"
+        self.waited(node, at, f"w.first({self.await_}{call})")
 
     def waited(self, node, at, value):
         self.line(f"w.race({at.label(node)})")
@@ -176,13 +191,20 @@ class _Writer:
     def receive_(self, node, at):
         """The handler's own branch has one topic for all. Whether a cancelled branch has received is open."""
         topic = '"main"' if node["shared"] and at.branch == "main" else at.label(node)
-        call = f"w.{node['how']}{'_plain' * self.plain}(job, {topic})" if node["how"] else f"job.receive({topic})"
+        how = f"{node['how']}{'_by_job' * ('explicit' in self.ways and node['how'] in ('limited', 'raced'))}"
+        topic += self.item(at)
+        call = f"w.{how}{'_plain' * self.plain}(job, {topic})" if node["how"] else f"job.receive({topic})"
         self.line(f"{at.x} = mix({at.x}, w.saw({at.label(node)}, {self.await_}{call}))")
 
     def children_(self, node, at):
         child = f"w.child({at.label(node, '/{k}')}, {at.x}, {_fails(node) or 0})"
         jobs = f"[{child} for k in range({node['count'] or 0})]"
-        self.line(f"{at.x} = mix({at.x}, {self.await_}job.gather({self.name(node, at)}, {jobs}))")
+        self.line(f"{at.x} = mix({at.x}, {self.await_}job.gather({self.name(node, at)}, {jobs}{self.item(at)}))")
+
+    def chance_(self, node, at):
+        """All runs must see the same. The oracle cannot, so it does not enter `x`."""
+        call = f"{self.await_ * (node['call'] == 'now')}job.{node['call']}({self.item(at)[2:]})"
+        self.line(f"w.saw({at.label(node)}, str({call}))")
 
     def dawdle_(self, node, at):
         if self.plain:
@@ -191,14 +213,15 @@ class _Writer:
             self.line("await asyncio.to_thread(w.dawdle_plain)" if node["thread"] else "await w.dawdle()")
 
     def hang_call(self, node, at):
-        return 'job.wait_for(w.signal("never"))' if node["signal"] else f"job.sleep({self.name(node, at)}, LONG)"
+        call = 'job.wait_for(w.signal("never")' if node["signal"] else f"job.sleep({self.name(node, at)}, LONG"
+        return f"{call}{self.item(at)})"
 
     def hang_(self, node, at):
         if not node.blocks[0]:
-            self.line(f"await {self.hang_call(node, at)}")
+            self.line(self.await_ + self.hang_call(node, at))
             return
         with self.suite("try:"):
-            self.line(f"await {self.hang_call(node, at)}")
+            self.line(self.await_ + self.hang_call(node, at))
         with self.suite("finally:"):
             self.block(node.blocks[0], at._replace(undo=True))
 
@@ -249,11 +272,14 @@ class _Writer:
             if call:
                 self.line(f"{at.x} = mix(await asyncio.wait_for({call}, {after}))")
             else:
-                with self.suite(f"async with asyncio.timeout({after}):"):
+                with self.suite(self.limit(after, at)):
                     self.block(node.blocks[0], at)
             self.line(f'w.saw({at.label(node)}, "in time")')
         with self.suite("except TimeoutError:"):
             self.line(f'{at.x} = mix({before}, w.saw({at.label(node)}, "timeout"))')
+
+    def limit(self, seconds, at):
+        return f"async with asyncio.timeout({seconds}):"
 
     # ---- in several branches
 
@@ -374,4 +400,66 @@ class _Writer:
         with self.suite(f"for {counter}, next_one in enumerate(asyncio.as_completed({branches})):"):
             self.line("which, value = await next_one")
             self.line(f"{at.x} = mix({at.x}, w.saw({inner.label(node)}, which), value)")
+            self.block(node.blocks[0], inner)
+
+
+class _ExplicitWriter(_Writer):
+    """Writes branches and time limits as calls of `job`."""
+
+    def limit(self, seconds, at):
+        return f"{self.async_}with job.timeout(max(0, {seconds}){self.item(at)}):"
+
+    def branch(self, node, index, at, *, counter=None, loose=False):
+        """Define a function for a block of *node*, and return what spawns it."""
+        name, own = f"branch{node.number}{'abcd'[index]}", (counter,) if counter else ()
+        inner = at._replace(branch=name + _counted(at.counters + own), counters=at.counters + own, x="x")
+        with self.suite(f"{self.async_}def {name}({', '.join(['x', *inner.counters])}):"):
+            self.block(node.blocks[index], inner)
+            self.line("return x")
+        limit = 2 if node.kind == "pool" else node["semaphore"]
+        item = f", item={'k' if counter else index}" * ("items" in self.ways)
+        given = ", ".join([at.x, *at.counters, *["k"] * len(own)])
+        return f'job.spawn("{node.kind} {node.number}", {name}, {given}{item}{f", limit={limit}" * bool(limit)})'
+
+    def together_(self, node, at):
+        errors = ", return_exceptions=True" * (node["how"] == "return_exceptions")
+        self.line(f"ends = {self.await_}job.wait_all({self.branches(node, at)}{errors})")
+        self.line(f"{at.x} = mix({at.x}, [ended(end) for end in ends])")
+
+    def pool_(self, node, at):
+        items = f"{'shuffled' if 'items' in self.ways else 'range'}({2 + (node['more'] or 0)})"
+        spawn = self.branch(node, 0, at, counter=f"k{node.number}")
+        self.line(f"pool = {{k: {spawn} for k in {items}}}")
+        self.line(f"{at.x} = mix({at.x}, {self.await_}job.wait_all(pool[k] for k in sorted(pool)))")
+
+    def task_(self, node, at):
+        task = f"task{node.number}"
+        self.line(f"{task} = {self.branch(node, 0, at)}")
+        with self.suite("try:"):
+            self.block(node.blocks[1], at)
+        with self.suite("except ERRORS:"):
+            self.line(f"{task}.cancel()")
+            self.line("raise")
+        self.line(f"{at.x} = mix({at.x}, {self.await_}{task}.result())")
+
+    def background_(self, node, at):
+        self.line(self.branch(node, 0, at))
+
+    def race_(self, node, at):
+        self.line(f"tasks = {self.branches(node, at)}")
+        self.line(f"w.race({at.label(node)})")
+        self.line(f"first = {self.await_}job.wait_first(tasks)")
+        with self.suite("for task in tasks:"):
+            self.line("task.cancel()")
+        self.line(f"{at.x} = mix({at.x}, w.saw({at.label(node)}, tasks.index(first)), {self.await_}first.result())")
+        if node["awaits_losers"]:
+            self.line(f"{self.await_}job.wait_all(tasks, return_exceptions=True)")
+
+    def as_completed_(self, node, at):
+        left, inner = f"left{node.number}", at.counting(f"i{node.number}")
+        self.line(f"{left} = {self.branches(node, at, 1)}")
+        with self.suite(f"for i{node.number} in range(len({left})):"):
+            self.line(f"w.race({inner.label(node)})")
+            self.line(f"which = w.saw({inner.label(node)}, {left}.index({self.await_}job.wait_first({left})))")
+            self.line(f"{at.x} = mix({at.x}, which, {self.await_}{left}.pop(which).result())")
             self.block(node.blocks[0], inner)

@@ -25,9 +25,17 @@ class Node:
 
 @dataclass(frozen=True)
 class Program:
+    """*ways* are the words of vary.py."""
+
     body: tuple[Node, ...]
     plain: bool = False
     restarts: int = 0
+    ways: tuple[str, ...] = ()
+
+
+def ways_of(source: str) -> list[str]:
+    """The `ways` of the program with this *source*."""
+    return source.partition("# ways:")[2].split()
 
 
 def walk(*blocks) -> Iterator[Node]:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from supervisor import Job, NewJob
+from supervisor import Cancel, Job, NewJob
 from supervisor.errors import JobsFailed, SignalTimeout
 from tests.durable.programs.tree import ALWAYS
 
@@ -45,7 +45,7 @@ class Event(NamedTuple):
 
     Attributes:
         what: run (value: its pid), call (an effect), write (an effect if it is committed), failure, find, said,
-            or saw.
+            saw, or undo.
         run: The token of the run.
     """
 
@@ -181,6 +181,23 @@ class World:
         calls = [one for one in self._ledger.events() if one.what == "call" and one.label == label]
         return mix(label, calls[0].value) if calls else None
 
+    async def write(self, conn, label, x, fails):
+        await conn.execute(_NAMES["INSERT"], [self.trial, label, x])
+        return self.wrote(label, x, fails)
+
+    def write_plain(self, conn, label, x, fails):
+        conn.execute(_NAMES["INSERT"], [self.trial, label, x])
+        return self.wrote(label, x, fails)
+
+    def give_up_once(self):
+        if not any(one.what == "undo" for one in self._ledger.events()):
+            raise Cancel("gives up")
+
+    def undo(self, value):
+        """Take back the call that has returned *value*."""
+        calls = (one for one in self._ledger.events() if one.what == "call")
+        self._note("undo", next(one.label for one in calls if mix(one.label, one.value) == value))
+
     def wrote(self, label, x, fails):
         self._may_fail(label, fails, None)
         self._note("write", label, x)
@@ -206,27 +223,27 @@ class World:
 
     # ---- ways to get the next message of a topic. The messages of each topic are 0, 1, 2, ...
 
-    async def impatient(self, job, topic):
+    async def impatient(self, job, topic, **item):
         with suppress(TimeoutError):
-            return await job.receive(topic, timeout=self.arguments["short_s"])
-        return await job.receive(topic)
+            return await job.receive(topic, timeout=self.arguments["short_s"], **item)
+        return await job.receive(topic, **item)
 
-    def impatient_plain(self, job, topic):
+    def impatient_plain(self, job, topic, **item):
         with suppress(TimeoutError):
-            return job.receive(topic, timeout=self.arguments["short_s"])
-        return job.receive(topic)
+            return job.receive(topic, timeout=self.arguments["short_s"], **item)
+        return job.receive(topic, **item)
 
-    async def limited(self, job, topic):
+    async def limited(self, job, topic, **item):
         with suppress(TimeoutError):
             async with asyncio.timeout(self.arguments["short_s"]):
-                return await job.receive(topic)
-        return await job.receive(topic)
+                return await job.receive(topic, **item)
+        return await job.receive(topic, **item)
 
-    async def raced(self, job, topic):
+    async def raced(self, job, topic, **item):
         """Two tasks wait for the topic, and only one may take a message."""
 
         async def get():
-            return await job.receive(topic)
+            return await job.receive(topic, **item)
 
         tasks = [asyncio.create_task(get()) for _ in range(2)]
         try:
@@ -235,6 +252,37 @@ class World:
             for task in tasks:
                 task.cancel()
         return winner.result()
+
+    async def until(self, job, topic, **item):
+        return (await job.receive_until(topic, len, **item))[0]
+
+    def until_plain(self, job, topic, **item):
+        return job.receive_until(topic, len, **item)[0]
+
+    async def limited_by_job(self, job, topic, **item):
+        with suppress(TimeoutError):
+            async with job.timeout(self.arguments["short_s"], **item):
+                return await job.receive(topic, **item)
+        return await job.receive(topic, **item)
+
+    def limited_by_job_plain(self, job, topic, **item):
+        with suppress(TimeoutError), job.timeout(self.arguments["short_s"], **item):
+            return job.receive(topic, **item)
+        return job.receive(topic, **item)
+
+    async def raced_by_job(self, job, topic, **item):
+        both = [job.spawn("listen", job.receive, topic) for _ in range(2)]
+        first = await job.wait_first(both)
+        for one in both:
+            one.cancel()
+        return await first
+
+    def raced_by_job_plain(self, job, topic, **item):
+        both = [job.spawn("listen", job.receive, topic) for _ in range(2)]
+        first = job.wait_first(both)
+        for one in both:
+            one.cancel()
+        return first.result()
 
     # ---- what differs from run to run
 
@@ -312,6 +360,7 @@ _NAMES = {
     **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, ThreadPoolExecutor, functools.partial)},
     **{one.__name__: one for one in (asyncio, operator, queue, threading, mix, told, ended, keep, filled, taken)},
     "uncancel": uncancel,
+    "shuffled": lambda count: random.sample(range(count), count),
     "ALWAYS": ALWAYS,
     "ERRORS": ERRORS,
     "INSERT": "insert into program_effect values (%s, %s, %s)",

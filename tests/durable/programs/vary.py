@@ -1,0 +1,62 @@
+"""The same program, written or run in other ways. Each is a word in `Program.ways`.
+
+strict      its handler is strict; every second program
+explicit    its branches and time limits go through `job`; all strict programs, and some others
+functions   its transactions are functions
+items       each call names its item, and pools get their items in another order in each run
+undone      it gives up at its end, a follow-up undoes one step, and it is retried
+edited      comments change between its runs
+wrapped     a neighbour wraps its threads and tasks
+"""
+
+import random
+from dataclasses import replace
+
+from tests.durable.programs.tree import Node, Program, is_defined
+
+_REPEATABLE = ("step", "sleep", "dawdle", "loop", "if", "together", "pool", "task")
+"""After an undo these lead to the same values again. A race may end otherwise, and a transaction would write twice."""
+
+
+def varied(program: Program, seed: int, number: int) -> Program:
+    rng = random.Random(f"ways {seed} {number}")
+    shares = {"explicit": 0.2, "functions": 0.5, "items": 0.5, "undone": 0.12, "edited": 0.25, "wrapped": 0.25}
+    ways = {way for way, share in shares.items() if rng.random() < share}
+    if number % 2:
+        ways |= {"strict", "explicit", "functions"}
+    body, restarts = program.body, program.restarts
+    if "undone" in ways:
+        body, restarts = (Node("step", 0), *_repeatable(body)), 0
+    plain = program.plain or ("explicit" in ways and rng.random() < 0.2)  # threads can race only through `job`
+    made = Program(_changed(body, ways, rng), plain, restarts, tuple(sorted(ways)))
+    assert is_defined(made), (seed, number)
+    return made
+
+
+def _repeatable(block):
+    for node in block:
+        if node.kind in _REPEATABLE:
+            options = {**node.options, "fails": 0, "guard": "key inside"}
+            yield replace(node, options=options, blocks=tuple(tuple(_repeatable(one)) for one in node.blocks))
+        else:
+            yield from (inner for one in node.blocks for inner in _repeatable(one))
+
+
+def _changed(block, ways, rng):
+    return tuple(_changed_node(node, ways, rng) for node in block)
+
+
+def _changed_node(node, ways, rng):
+    options = dict(node.options)
+    if node.kind == "dawdle" and ways & {"explicit", "items"} and "undone" not in ways and rng.random() < 0.4:
+        return Node("chance", node.number, {"call": rng.choice(["now", "uuid", "random"])})
+    if node.kind == "receive" and rng.random() < 0.25:
+        options["how"] = "until"
+    if "strict" in ways and "items" not in ways:
+        options["clock"] = False
+    if "explicit" in ways:
+        options["wait_for"] = False
+        if node["how"] in ("group", "threads", "map"):
+            options["how"] = None
+    blocks = tuple(_changed(one, ways, rng) for one in node.blocks)
+    return replace(node, options={name: value for name, value in options.items() if value}, blocks=blocks)
