@@ -6,7 +6,7 @@ Around jobs:  on_worker_start, on_worker_stop, middleware, on_error, on_enqueue.
 Programs that are meant to stay:  outlive.
 Enqueueing:  enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch, or a handler's own `.enqueue`.
 Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for, job.receive; signal, send, Found, InDoubt.
-Parts of such a job that run side by side:  job.spawn, job.wait_all, job.wait_first, job.timeout, Branch.
+Parts of such a job that run side by side:  job.spawn, job.wait_all, job.wait_first, job.timeout, JobBranch.
 After a job that has ended badly:  Ended, EndedStep, job.undo.
 When a job will run:  forecast, Forecast.
 Waiting for what a job returns:  result_of, Results, or the `.result` of an Enqueued.

@@ -22,7 +22,7 @@ from supervisor.control.stacks import JobStack, job_stack
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
-from supervisor.model.branches import Branch
+from supervisor.model.branches import JobBranch
 from supervisor.model.cron import Cron
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
@@ -35,7 +35,6 @@ from supervisor.runtime.version import VERSION as __version__
 __all__ = [
     "Backoff",
     "Batch",
-    "Branch",
     "Cancel",
     "Chunk",
     "CitusNode",
@@ -50,6 +49,7 @@ __all__ = [
     "Handler",
     "InDoubt",
     "Job",
+    "JobBranch",
     "JobInfo",
     "JobList",
     "JobStack",

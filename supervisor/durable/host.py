@@ -1,8 +1,8 @@
 """All that the engine needs from its surroundings. A worker, a test and `supervisor check` each provide it.
 
-    Run     one claimed job: what it is, whether it must stop, and how it ends
-    Store   where steps are kept
-    Host    what all runs share
+    HostedRun   one claimed job: what it is, whether it must stop, and how it ends
+    Store       where steps are kept
+    Host        what all runs share
 
 Elsewhere: those of a worker (worker/run.py, worker/step_store.py, worker/job_services.py); the stores of tests
 (inline/job_services.py).
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Run(Protocol):
+class HostedRun(Protocol):
     """One run of a job. `Run` in worker/run.py describes the attributes."""
 
     # The engine reads these:
@@ -70,27 +70,27 @@ class Store(Protocol):
         """The event loop that other work shares, and that no call may block."""
         ...
 
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Store *notes*, and return when they are stored."""
         ...
 
-    async def load(self, run: Run) -> list[StoredStep]:
+    async def load(self, run: HostedRun) -> list[StoredStep]:
         """The steps that the job has begun."""
         ...
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let *run* wait in just these steps, and learn which are over."""
         ...
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*."""
         ...
 
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+    async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams."""
         ...
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Call it in each run that waits for them.
 
         Raises:
@@ -99,7 +99,9 @@ class Store(Protocol):
         """
         ...
 
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+    async def gathered(
+        self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
+    ) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order. A step that is done no longer knows its *ids*."""
         ...
 
@@ -145,7 +147,7 @@ class Host(Protocol):
         """The schema of the queue."""
         ...
 
-    def transaction(self, run: Run, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
+    def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
         """A transaction whose last statement stores what *note* returns, on a pool's connection or that of *lend*."""
         ...
 
@@ -157,7 +159,7 @@ class Host(Protocol):
         """A block in which *what* (step, find, transaction) is traced."""
         ...
 
-    def kill_after(self, run: Run, deadline: float) -> AbstractContextManager[None]:
+    def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
         """A block that gets its process killed if it goes on long after *deadline* (monotonic)."""
         ...
 

@@ -20,7 +20,7 @@ from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.model.steps import UNDONE_HEADER
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Host, Run
+    from supervisor.durable.host import Host, HostedRun
 
 _making: Final = threading.Lock()
 _NOBODY: Final = 0  # no thread has this id
@@ -32,7 +32,7 @@ class Root:
     __slots__ = ("_host", "_run", "_steps", "_tree")
     _tree_class: ClassVar[type[Tree]] = Tree
 
-    def __init__(self, run: Run, host: Host) -> None:
+    def __init__(self, run: HostedRun, host: Host) -> None:
         self._run = run
         self._host = host
         self._steps: WorkerSteps | None = None

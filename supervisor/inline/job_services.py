@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.db.queries.streams import StreamChange
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -63,7 +63,7 @@ def on_connection(steps: OnConnection, session: Callable[[], int]) -> Offers:
     return Offers(Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _unreported, steps, registry())
 
 
-def _unreported(run: Run, share: float, note: str | None) -> None:
+def _unreported(run: HostedRun, share: float, note: str | None) -> None:
     """Do nothing: progress is not shown in tests."""
 
 
@@ -111,17 +111,17 @@ class OneRun(InTest):
         self._ends: dict[tuple[str, int], float] = {}
         self._without_jobs: set[tuple[str, int]] = set()
 
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Do nothing."""
 
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+    async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Do nothing: there is no reader."""
 
-    async def load(self, run: Run) -> list[StoredStep]:
+    async def load(self, run: HostedRun) -> list[StoredStep]:
         """There was no earlier run."""
         return []
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let the run wait, unless the time has come."""
         answers = [self._answer(wait) for wait in waits]
         left = min((one.left_s for one in answers if one.left_s is not None), default=None)
@@ -136,16 +136,18 @@ class OneRun(InTest):
             return WaitAnswer("done" if wait.kind in ("sleep", "jobs") else "failed", None, max(0.0, -left), None)
         return WaitAnswer(None, None, None, None if left == math.inf else round(left, 6))
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Note that the job is due at once."""
         self.due_in_s = 0.0
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Nothing runs *jobs*, so the wait is over only if there are none."""
         if not jobs:
             self._without_jobs.add((name, number))
 
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+    async def gathered(
+        self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
+    ) -> list[GatheredJob]:
         """None has ended: a run without a database gets here only if it has gathered no jobs."""
         return []
 
@@ -176,40 +178,42 @@ class OnConnection(InTest):
 
     # ---- steps
 
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Store *notes*. Raises LeaseLost."""
         if any(note.error for note in notes):
             await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
         if not await self._kept(testing_sql.store_steps(self.schema, self._session, notes)):
             raise LeaseLost(run.job.id)
 
-    async def load(self, run: Run) -> list[StoredStep]:
+    async def load(self, run: HostedRun) -> list[StoredStep]:
         """The steps that the job has begun."""
         return await self._kept(steps_sql.journal_of(self.schema, run.job.id))
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let *run* wait in just these steps, and learn which are over. Raises LeaseLost."""
         answers = await self._kept(steps_sql.await_steps(self.schema, self._session, *run.key, waits))
         if answers is None:
             raise LeaseLost(run.job.id)
         return answers
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*. Raises LeaseLost."""
         if not await self._kept(steps_sql.start_afresh(self.schema, self._session, *run.key, payload, headers)):
             raise LeaseLost(run.job.id)
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
         operation = gather_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
         if not await self._kept(operation):
             raise LeaseLost(run.job.id)
 
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+    async def gathered(
+        self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
+    ) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
         return await self._kept(gather_store.ends(self.schema, run, name, number, ids))
 
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+    async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""
         await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
         if not await self._kept(streams_sql.write_streams(self.schema, self._session, *run.key, changes)):

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Protocol
 
 
-class Branch(Protocol):
+class JobBranch(Protocol):
     """A part of a handler that runs beside the others. `job.spawn` starts one. `await branch` gives its `result`.
 
     Attributes:

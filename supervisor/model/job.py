@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from supervisor.model.backoff import Backoff, BackoffFunction
-    from supervisor.model.branches import Branch, TimeLimit
+    from supervisor.model.branches import JobBranch, TimeLimit
     from supervisor.model.connections import AsyncConn, SyncConn
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
@@ -124,9 +124,9 @@ class Steps(Protocol):
     def series(self, *, for_parent: bool) -> Series: ...
     def spawn(
         self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
-    ) -> Branch: ...
-    def wait_all(self, branches: Iterable[Branch], *, return_exceptions: bool) -> Any: ...
-    def wait_first(self, branches: Iterable[Branch]) -> Any: ...
+    ) -> JobBranch: ...
+    def wait_all(self, branches: Iterable[JobBranch], *, return_exceptions: bool) -> Any: ...
+    def wait_first(self, branches: Iterable[JobBranch]) -> Any: ...
     def timeout(self, duration: Seconds, item: Item | None) -> TimeLimit: ...
     def version(self) -> int: ...
 
@@ -612,7 +612,7 @@ class Job:
 
     def spawn(
         self, name: str, function: Callable[..., Any], *args: object, item: Item | None = None, limit: int | None = None
-    ) -> Branch:
+    ) -> JobBranch:
         """Start `function(*args)` as a branch, and return at once. It is a task, or in a plain handler a thread.
 
         The function is code like the handler's own: each run calls it, and its effects belong into steps. It may be a
@@ -628,7 +628,7 @@ class Job:
         """
         return self._steps().spawn(name, function, args, item, limit)
 
-    def wait_all(self, branches: Iterable[Branch], *, return_exceptions: bool = False) -> Any:
+    def wait_all(self, branches: Iterable[JobBranch], *, return_exceptions: bool = False) -> Any:
         """Go on when all *branches* have ended, and return their results in order. Await it in an `async def` handler.
 
         The first error is raised at once, and the other branches go on. With *return_exceptions*, errors are in the
@@ -636,8 +636,8 @@ class Job:
         """
         return self._steps().wait_all(branches, return_exceptions=return_exceptions)
 
-    def wait_first(self, branches: Iterable[Branch]) -> Any:
-        """Go on when one of *branches* has ended, and return that `Branch`. Await it in an `async def` handler.
+    def wait_first(self, branches: Iterable[JobBranch]) -> Any:
+        """Go on when one of *branches* has ended, and return it. Await it in an `async def` handler.
 
         It is the one that has ended first, and the same in each run. The others go on unless you cancel them.
         """

@@ -26,8 +26,8 @@ VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
 _OF_ENGINE: Final = tuple(
     f"supervisor.durable.inferred.{name}"
     for name in (
-        *("blocked_threads", "branch_states", "branch_tasks", "branch_threads"),
-        *("items", "leftovers", "local_classes", "locks", "time_limits"),
+        *("blocked_threads", "branch_states", "branch_tasks", "branch_threads", "code_digest"),
+        *("items", "leftovers", "local_classes", "locks", "time_limits", "transaction_block"),
     )
 )
 """The modules outside of this folder that declare a patch. They are all in `supervisor.durable.inferred`."""

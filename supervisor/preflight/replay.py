@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.durable.branches.conductor import Conductor
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob
@@ -52,23 +52,25 @@ class _StoredSteps(OneRun):
         self._on_new()
         return True
 
-    async def load(self, run: Run) -> list[StoredStep]:
+    async def load(self, run: HostedRun) -> list[StoredStep]:
         """The given steps."""
         return list(self._steps)
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> NoReturn:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> NoReturn:
         """End the run."""
         raise Waiting
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> NoReturn:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> NoReturn:
         """End the run."""
         raise Waiting
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> NoReturn:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> NoReturn:
         """End the run."""
         raise Waiting
 
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+    async def gathered(
+        self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
+    ) -> list[GatheredJob]:
         """End the run: these results are too large to be in their step."""
         self.needs_results = True
         raise InvalidStep(run.job.kind, name, "its results are kept apart")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
@@ -136,7 +136,7 @@ class _Mortal(OnConnection):
         super().__init__(adapter, conn, schema, session)
         self._process = process
 
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         self._process.lives()
         for note in notes:
             if note.step.kind == "step" and note.ran_s is not None:
@@ -148,7 +148,7 @@ class _Mortal(OnConnection):
             if (point := _stored(note)) is not None:
                 self._process.at(point)
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         self._process.lives()
         answers = await super().wait(run, waits)
         for wait, answer in zip(waits, answers, strict=True):
@@ -156,17 +156,17 @@ class _Mortal(OnConnection):
                 self._process.at(f"after the start of the wait {_name(wait)}")
         return answers
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         self._process.at("before the job starts afresh")
         await super().start_afresh(run, payload, headers)
         self._process.afresh()
         self._process.at("after the job has started afresh")
 
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+    async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         self._process.lives()
         await super().write_streams(run, changes)
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         self._process.lives()
         await super().gather(run, name, number, jobs)
 

@@ -30,7 +30,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.db.queries.gathering import Circle, GatheredJob
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -46,14 +46,16 @@ log = get_logger("worker")
 
 
 def enqueue(
-    adapter: Adapter, schema: str, session: int, run: Run, name: str, number: int, jobs: Sequence[NewJob]
+    adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
     """Do what `Store.gather` says. Return False if *session* does not hold the run."""
     held: bool = yield from _or_refused(run, name, _whole(_enqueue(adapter, schema, session, run, name, number, jobs)))
     return held
 
 
-def ends(schema: str, run: Run, name: str, number: int, ids: Sequence[int] | None) -> Operation[list[GatheredJob]]:
+def ends(
+    schema: str, run: HostedRun, name: str, number: int, ids: Sequence[int] | None
+) -> Operation[list[GatheredJob]]:
     """Do what `Store.gathered` says, where no other job runs meanwhile."""
     if ids is None:
         ids = yield from gathering.members(schema, run.job.id, name, number)
@@ -69,7 +71,7 @@ def _whole(operation: Operation[T]) -> Operation[T]:
 
 
 def _enqueue(
-    adapter: Adapter, schema: str, session: int, run: Run, name: str, number: int, jobs: Sequence[NewJob]
+    adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
     begun = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
     if begun is None or begun:
@@ -94,7 +96,7 @@ def _enqueue(
     return True
 
 
-def _in_circle(run: Run, circle: Circle, *, created: bool) -> str:
+def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:
     """Say why a job could never end while *run* waits for it."""
     if circle.member == run.job.id:
         return "has the unique_key of this job, which would wait for itself: give it another key"
@@ -108,7 +110,7 @@ def _in_circle(run: Run, circle: Circle, *, created: bool) -> str:
     return "would never start: its `after` names this job, or one that waits for it. Leave that job out"
 
 
-def _or_refused(run: Run, name: str, operation: Operation[T]) -> Operation[T]:
+def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
     """Run *operation*. Raise InvalidStep for an error that each further try would get too."""
     try:
         return (yield from operation)
@@ -140,7 +142,7 @@ class WorkerChildren:
         self._session = session
         self._repeats = LogThrottle()
 
-    async def gather(self, run: Run, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened."""
         session = 0
 
@@ -160,7 +162,9 @@ class WorkerChildren:
                 raise LeaseLost(run.job.id)
             await asyncio.sleep(_AGAIN_S)
 
-    async def gathered(self, run: Run, name: str, number: int, ids: Sequence[int] | None = None) -> list[GatheredJob]:
+    async def gathered(
+        self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
+    ) -> list[GatheredJob]:
         """How the jobs of a step have ended. Other runs get the link between the parts of a large answer."""
         if ids is None:
             ids = await self._read(run, name, partial(gathering.members, self._schema, run.job.id, name, number))
@@ -179,10 +183,10 @@ class WorkerChildren:
                 [ended[index]] = await self._read(run, name, again)
         return gathering.readable(ended)
 
-    async def _read(self, run: Run, name: str, operation: Callable[[], Operation[T]]) -> T:
+    async def _read(self, run: HostedRun, name: str, operation: Callable[[], Operation[T]]) -> T:
         return await self._ask(run, name, partial(_carry_out, run, name, lambda _: operation()))
 
-    async def _ask(self, run: Run, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
+    async def _ask(self, run: HostedRun, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
         out_of_time = blocked = 0
         while True:
             began = time.monotonic()
@@ -222,7 +226,7 @@ def _ran_out_of_time(error: Exception) -> bool:
     return sqlstate(error) == _OUT_OF_TIME
 
 
-async def _carry_out(run: Run, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
+async def _carry_out(run: HostedRun, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
     adapter = PsycopgAsyncAdapter(conn)
     return await adapter.run(_or_refused(run, name, operation(adapter)))
 

@@ -58,7 +58,7 @@ class Offers:
         """The schema of the queue."""
         return self.transactions.schema
 
-    def transaction(self, run: host.Run, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
+    def transaction(self, run: host.HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
         """A transaction that commits together with a step."""
         assert isinstance(run, Run)
         return StepCommit(run, self.transactions.on(lend), note)
@@ -75,7 +75,7 @@ class Offers:
         """A block in which a step is traced."""
         return self.traces.step(what, name, number)
 
-    def kill_after(self, run: host.Run, deadline: float) -> AbstractContextManager[None]:
+    def kill_after(self, run: host.HostedRun, deadline: float) -> AbstractContextManager[None]:
         """A block that must not outlast *deadline* by the handler's `kill_after`."""
         assert isinstance(run, Run)
         return self.step_limits.until(run, deadline)

@@ -111,7 +111,7 @@ class RunMetrics:
             self._wakes.observe(run.started - self._woken_at)
             self._woken_at = 0.0
 
-    def step_ended(self, run: host.Run, kind: str, outcome: str) -> None:
+    def step_ended(self, run: host.HostedRun, kind: str, outcome: str) -> None:
         """Record the end of a step of *run*: done or failed. Any thread may call this."""
         assert isinstance(run, Run)
         if outcome == "done":

@@ -28,7 +28,7 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.db.queries.streams import StreamChange
-from supervisor.durable.host import Run, finish_on
+from supervisor.durable.host import HostedRun, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS
@@ -52,7 +52,7 @@ log = get_logger("worker")
 class _Sent:
     """The notes of one call of `store`."""
 
-    run: Run
+    run: HostedRun
     notes: Sequence[StepNote]
     stored: asyncio.Future[None]
     answered: bool = False
@@ -82,7 +82,7 @@ class StepStore:
         link: Link,
         schema: str,
         session: Callable[[], int],
-        ended: Callable[[Run, str, str], None] = lambda *_: None,
+        ended: Callable[[HostedRun, str, str], None] = lambda *_: None,
         *,
         lease_until: Callable[[], float] = lambda: math.inf,
         draining: Callable[[], bool] = lambda: False,
@@ -104,7 +104,7 @@ class StepStore:
         """Whether the worker certainly holds its leases."""
         return time.monotonic() < self._lease_until()
 
-    async def store(self, run: Run, notes: Sequence[StepNote]) -> None:
+    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Store *notes*, and return when they are stored.
 
         Raises:
@@ -198,7 +198,7 @@ class StepStore:
                 elif step.kind in WAITS or (error is not None and step.failures):
                     self._ended(sent.run, step.kind, "failed")
 
-    def _is_lost(self, run: Run, session: int) -> bool:
+    def _is_lost(self, run: HostedRun, session: int) -> bool:
         """Whether *run* has lost its job, because the database has refused a write of it for *session*.
 
         The worker may just have moved its leases to another session. Then the write must be sent again for that one.
@@ -209,22 +209,22 @@ class StepStore:
     async def _store(self, session: int, notes: list[StepNote], conn: Any) -> set[int]:
         return await steps_sql.store_steps(conn, self._schema, session, notes)
 
-    async def load(self, run: Run) -> list[StoredStep]:
+    async def load(self, run: HostedRun) -> list[StoredStep]:
         """The steps that the job has begun. Raises as `store` does, and CannotDecrypt."""
         return await self._ask(run, "any", lambda _: steps_sql.journal_of(self._schema, run.job.id))
 
-    async def wait(self, run: Run, waits: Sequence[Wait]) -> list[WaitAnswer]:
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let *run* wait in just these steps, and learn which are over. Raises as `load` does."""
         name = waits[0].name if waits else "any"
         return await self._ask(run, name, lambda session: steps_sql.await_steps(self._schema, session, *run.key, waits))
 
-    async def start_afresh(self, run: Run, payload: str, headers: Mapping[str, object]) -> None:
+    async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*. Raises as `store` does."""
         await self._ask(
             run, "restart", lambda session: steps_sql.start_afresh(self._schema, session, *run.key, payload, headers)
         )
 
-    async def write_streams(self, run: Run, changes: Sequence[StreamChange]) -> None:
+    async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises as `store` does."""
         name = changes[0].name or "any"
         await self._ask(run, name, lambda session: streams_sql.write_streams(self._schema, session, *run.key, changes))
@@ -235,7 +235,7 @@ class StepStore:
 
     await_for_thread = finish
 
-    async def _ask(self, run: Run, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
+    async def _ask(self, run: HostedRun, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
         """The answer to *operation*, which takes a session. Its None says that this session does not hold the run."""
         since = time.monotonic()
         while True:
@@ -281,7 +281,7 @@ def _is_for_good(error: Exception, since: float) -> bool:
     return stays or not of_the_moment(error.sqlstate)
 
 
-def _refusal(run: Run, name: str, what: str, error: Exception) -> InvalidStep:
+def _refusal(run: HostedRun, name: str, what: str, error: Exception) -> InvalidStep:
     cause = f"{getattr(error, 'sqlstate', None)}: {first_line(error)}"
     return InvalidStep(run.job.kind, name, f"{what} ({cause}). Remove the cause, and retry the job")
 

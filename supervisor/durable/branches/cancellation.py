@@ -20,13 +20,13 @@ from supervisor.model.steps import Waiting
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Branch, Tree
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
 
 
 class Unwinding:
     """Ends the branches of one run."""
 
-    def __init__(self, run: Run, tree: Tree) -> None:
+    def __init__(self, run: HostedRun, tree: Tree) -> None:
         self._run = run
         self._tree = tree
         self._late: list[Branch] = []

@@ -30,12 +30,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from supervisor.db.queries.steps import PAST
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
-from supervisor.durable.branches.progress import Closed, Progress
-from supervisor.durable.branches.replay import Replay
+from supervisor.durable.branches.progress import Closed, NewWork
+from supervisor.durable.branches.replay import CatchUp
 from supervisor.durable.branches.rest import Rest
 from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
-from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Event, Hold, Timer, Unsure
+from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
@@ -51,7 +51,7 @@ from supervisor.runtime.log import get_logger
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
     from supervisor.durable.branches.tree import Tree
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
 
 T = TypeVar("T")
 
@@ -82,7 +82,7 @@ class Conductor:
     _warned_at = 0
     _clock = 0  # the `seen` of the latest delivery
 
-    def __init__(self, run: Run, tree: Tree, store: Store) -> None:
+    def __init__(self, run: HostedRun, tree: Tree, store: Store) -> None:
         self.run = run
         self.tree = tree
         self.store = store
@@ -156,14 +156,14 @@ class Conductor:
         return Unwinding(self.run, self.tree)
 
     @cached_property
-    def progress(self) -> Progress:
+    def progress(self) -> NewWork:
         """Lets steps and waits begin."""
-        return Progress(self)
+        return NewWork(self)
 
     @cached_property
-    def replay(self) -> Replay:
+    def replay(self) -> CatchUp:
         """Gets the run to the stored steps that it does not come to by itself."""
-        return Replay(self)
+        return CatchUp(self)
 
     # ---- what branches call
 
@@ -210,7 +210,7 @@ class Conductor:
         self.pending.asked += calls
         return await self._turn(*calls)
 
-    def post(self, event: Event) -> None:
+    def post(self, event: OrderedEvent) -> None:
         """Let *event* happen in its turn."""
         self.pending.asked.append(event)
         self.poke()
@@ -476,7 +476,7 @@ class Conductor:
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
-        if isinstance(call, Event):
+        if isinstance(call, OrderedEvent):
             call.fire()
             return
         assert call.receiver is not None

@@ -19,15 +19,12 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
-from supervisor.db.connections.committed_step import AlreadyCommitted
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import Closed
 from supervisor.durable.branches.tree import upwards
-from supervisor.durable.calls.transaction import KEEP_VALUE
 from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
-from supervisor.errors import InvalidStep
-from supervisor.model.outcome import Cancel, Outcome, is_failure
+from supervisor.model.outcome import Outcome
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
@@ -36,7 +33,6 @@ from supervisor.runtime.log import get_logger
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
 
-_NO_YIELD: Final = "generator didn't yield"
 _LOOK_S: Final = 0.002
 _OTHERS_S: Final = 1.0
 """How long a cancelled branch may take that has never asked for a step."""
@@ -85,10 +81,7 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
             ends = await _restart(steps)
     elif ends is not None and not is_wait(ends):
         await _mark(conductor, ends, by_handler=ends is error)
-        if steps.skipped_block is not None and _misses_block(ends):
-            ends = _lost_variable(steps, ends)
-        elif steps.incurable and ends is error:
-            ends = _if_incurable(steps, ends)
+        ends = steps.explained(ends, by_handler=ends is error)
     steps.unawaited.close()
     if ends is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing = None, False
@@ -200,7 +193,7 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
     for branch in upwards(call.receiver):
         if branch.error is None:
             return True
-        if not isinstance(call, Timer) and not _follows_from(branch.error, call.error):
+        if not isinstance(call, Timer) and not follows_from(branch.error, call.error):
             return True
         if branch.drops_error(joins):
             return False
@@ -220,20 +213,8 @@ def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
     return found
 
 
-def _if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
-    """Return *error*, or a Cancel if each retry would raise it again."""
-    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
-    again = [call.error for call in steps.conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
-    for known, advice in steps.incurable:
-        ends_with_it = is_failure(error) and any(one is known for one in chain)
-        if ends_with_it and not any(_follows_from(known, other) for other in again):
-            cancel = Cancel(advice)
-            cancel.__cause__ = error
-            return cancel
-    return error
-
-
-def _follows_from(error: BaseException, cause: BaseException | None) -> bool:
+def follows_from(error: BaseException, cause: BaseException | None) -> bool:
+    """Whether *cause* has led to *error*."""
     return any(one is cause for one in with_causes(error, _context_or_cause, members=True))
 
 
@@ -256,23 +237,3 @@ def _has_waited(conductor: Conductor, call: Call) -> bool:
     if not isinstance(call, Timer):
         return call.waits
     return any(one.waits and one.is_action and one.cancelled_at == call.stored.seen for one in conductor.cancelled)
-
-
-def _misses_block(error: BaseException) -> bool:
-    """Whether *error* is what Python raises if the block of a transaction was skipped, and the handler relies on it."""
-    if isinstance(error, NameError):
-        return isinstance(error, UnboundLocalError) or "free variable" in str(error)
-    return isinstance(error, AlreadyCommitted) or (type(error) is RuntimeError and error.args == (_NO_YIELD,))
-
-
-def _lost_variable(steps: WorkerSteps, error: BaseException) -> InvalidStep:
-    if isinstance(error, NameError):
-        reason = f"its block ran in an earlier run, so the variables that it sets are missing ({error}). {KEEP_VALUE}"
-    else:
-        reason = (
-            "later runs leave its block at the first use of the connection, and the context manager around it cannot "
-            "be left there. Let that only pass the connection on, and the result of __exit__ back"
-        )
-    lost = InvalidStep(steps.run.job.kind, steps.skipped_block or "", reason)
-    lost.__cause__ = error
-    return lost

@@ -1,4 +1,4 @@
-"""How `job.timeout` and `Branch.cancel` reach a branch.
+"""How `job.timeout` and `JobBranch.cancel` reach a branch.
 
 Both are events with a place in the journal. From then on, the first call of the branch that can be ended is ended. Code
 between the calls is never interrupted, so the same call is hit in each run, however fast the branch is.

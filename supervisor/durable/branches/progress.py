@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.durable.journal.call import Event, Unsure
+from supervisor.durable.journal.call import OrderedEvent, Unsure
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
@@ -25,7 +25,7 @@ class Closed(Waiting):
     """The handler has returned, and its other branches have ended or wait."""
 
 
-class Progress:
+class NewWork:
     """Takes one run beyond what earlier runs have done."""
 
     def __init__(self, conductor: Conductor) -> None:
@@ -35,7 +35,7 @@ class Progress:
         """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
         of = self._of
         pending, waits = of.pending, of.waits
-        if any(isinstance(call, Event) for call in pending.ended):  # first: it may cancel what would begin now
+        if any(isinstance(call, OrderedEvent) for call in pending.ended):  # first: it may cancel what would begin now
             ended, pending.ended = pending.ended, []
             return await of.order(ended)
         pending.ready += [*pending.tentative, *waits.pauses_over()]

@@ -27,7 +27,7 @@ BUSY_S = 600.0
 """For so long a run waits for a branch that is busy. It may wait at a lock for another one, whose turn is later."""
 
 
-class Replay:
+class CatchUp:
     """Gets one run to the stored steps that it does not come to by itself."""
 
     def __init__(self, conductor: Conductor) -> None:

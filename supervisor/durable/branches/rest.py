@@ -13,7 +13,7 @@ import time
 from typing import Any, Final
 
 from supervisor.durable.branches.tree import Tree
-from supervisor.durable.host import Run
+from supervisor.durable.host import HostedRun
 from supervisor.durable.journal.call import Call
 from supervisor.runtime.log import get_logger
 
@@ -30,7 +30,7 @@ log = get_logger("worker")
 class Rest:
     """Waits for the branches of one run."""
 
-    def __init__(self, run: Run, tree: Tree) -> None:
+    def __init__(self, run: HostedRun, tree: Tree) -> None:
         self._run = run
         self._tree = tree
         self._since = time.monotonic()

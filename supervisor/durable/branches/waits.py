@@ -22,7 +22,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Run, Store
+    from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.journal.journal import Journal
     from supervisor.durable.journal.notes import Notes
 
@@ -38,7 +38,7 @@ _PASSED: Final = "TimeoutError: the time limit has passed"
 class Waits:
     """The open waits of one run."""
 
-    def __init__(self, run: Run, store: Store, journal: Journal, notes: Notes) -> None:
+    def __init__(self, run: HostedRun, store: Store, journal: Journal, notes: Notes) -> None:
         self._run = run
         self._store = store
         self._journal = journal

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from supervisor.durable.calls.caller import Caller
-from supervisor.durable.calls.spawn import All, AllWithErrors, First, Spawned, Spawns
-from supervisor.durable.calls.timeout import TimeLimit
+from supervisor.durable.calls.caller import StepCaller
+from supervisor.durable.calls.spawn import All, AllWithErrors, First, SpawnedBranch, Spawns
+from supervisor.durable.calls.timeout import LimitedBlock
 from supervisor.durable.journal.call import TIMER, Call
 from supervisor.durable.journal.origin import hash_of
 from supervisor.model.items import Item
@@ -19,7 +19,7 @@ from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
 
 
-class Branching(Caller):
+class Branching(StepCaller):
     """See the module."""
 
     _spawns: Spawns | None = None
@@ -31,7 +31,7 @@ class Branching(Caller):
 
     def spawn(
         self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
-    ) -> Spawned:
+    ) -> SpawnedBranch:
         """Start *function* as a branch."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
         if not callable(function):
@@ -48,11 +48,11 @@ class Branching(Caller):
         """Go on when one of *branches* has ended, and give that."""
         return self.spawns.join("wait_first", branches, First)
 
-    def timeout(self, duration: Seconds, item: Item | None) -> TimeLimit:
+    def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
         """A block that is interrupted after *duration*."""
         seconds = self._checked("timeout", check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
         plain = self._item("timeout", item)
-        return TimeLimit(self.spawns, seconds, plain, self._count(TIMER, plain))
+        return LimitedBlock(self.spawns, seconds, plain, self._count(TIMER, plain))
 
     def unread_error(self) -> BaseException | None:
         """The error of a spawned branch for which nothing has waited."""

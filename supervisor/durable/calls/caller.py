@@ -19,11 +19,10 @@ from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running
 from supervisor.durable.calls.missing_await import Unawaited
-from supervisor.durable.journal.arguments import data_of
+from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
 from supervisor.durable.journal.journal import item_text
 from supervisor.durable.journal.keys import Use
-from supervisor.durable.journal.origin import digest_of
 from supervisor.durable.values import stored_errors
 from supervisor.errors import InvalidJob, InvalidStep
 from supervisor.model.items import Item, check_item
@@ -62,7 +61,7 @@ class UserCall:
         raise NotImplementedError
 
 
-class Caller:
+class StepCaller:
     """Makes the calls of one run."""
 
     _cut_off: str | None = None
@@ -147,7 +146,7 @@ class Caller:
         """Return when *call* is delivered, or when its function may run."""
         if not self.conductor.at_once(call):
             yield self.conductor.ask(call)
-        elif call.delivered and call.lineage.calls % _BREATH == 0 and self._on_loop():
+        elif call.delivered and call.lineage.calls % _BREATH == 0 and self.is_on_loop():
             yield asyncio.sleep(0)
 
     def error_of(self, call: Call) -> BaseException:
@@ -159,6 +158,10 @@ class Caller:
             else:
                 call.error = stored_errors.decode(step.value, refuse)
         return call.error
+
+    def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
+        """What the run ends with, after *error* has ended it."""
+        return error
 
     # ---- calls
 
@@ -190,7 +193,7 @@ class Caller:
         return call
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
-        return digest_of(self.run.job.id, data_of(args), None, key)
+        return digest_of_data(self.run.job.id, args, key)
 
     def branch_for(self, name: str) -> Branch:
         """The branch of the caller, who asks for *name*. Refuses a place at which no call may be made."""
@@ -259,7 +262,7 @@ class Caller:
 
     # ---- on the event loop, or in a thread
 
-    def _on_loop(self) -> bool:
+    def is_on_loop(self) -> bool:
         """Whether the caller runs on the event loop of the conductor, which it must not block."""
         if threading.get_ident() == self._tree.loop_thread:
             return True
@@ -276,10 +279,11 @@ class Caller:
         async def there() -> T:
             return change()
 
-        return change() if self._on_loop() else self.conductor.finish(there())
+        return change() if self.is_on_loop() else self.conductor.finish(there())
 
-    def _drive(self, call: Call, procedure: Procedure) -> Any:
-        if not self._on_loop():
+    def carry_out(self, call: Call, procedure: Procedure) -> Any:
+        """Carry out *procedure* in a thread. On the event loop, return a coroutine that does."""
+        if not self.is_on_loop():
             return self.in_thread(call, procedure)
         coroutine = self.on_loop(call, procedure)
         self.unawaited.add(call, coroutine)
@@ -293,7 +297,7 @@ class Caller:
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
         """Carry out *procedure* in the current thread."""
-        if self._on_loop():
+        if self.is_on_loop():
             self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
         if asyncio._get_running_loop() is not None and self._is_wrapped_async():
             self.refuse(
@@ -316,6 +320,11 @@ class Caller:
             return (yield from procedure)
         except asyncio.CancelledError:
             self._cancelled(call)
+            raise
+        except Exception as error:
+            if call in self.conductor.running:  # it is not the step's own error, and the run must not wait for that
+                self.conductor.running.discard(call)
+                self.conductor.halt(error)
             raise
         finally:
             if call not in self.conductor.running:  # else the block of a transaction runs now

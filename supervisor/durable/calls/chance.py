@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from uuid import UUID
 
-from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.model.items import Item
 from supervisor.model.steps import inside_step
@@ -24,13 +24,13 @@ _RIGHT_AFTER_S: Final = 0.1
 _FLOAT: Final = 2**53
 
 
-class Chance(Caller):
+class Chance(StepCaller):
     """See the module."""
 
     def now(self, item: Item | None) -> Any:
         """The time at which the job first came here."""
         call = self.new_call(NOW, "branch", item=item)
-        return self._drive(call, self._time(call))
+        return self.carry_out(call, self._time(call))
 
     def _time(self, call: Call) -> Procedure:
         if (at := self._time_of_latest(call)) is None:

@@ -35,7 +35,7 @@ from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEAD
 
 if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
 
 _APART: Final = '{"apart":'
 _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
@@ -46,7 +46,7 @@ _NO_RESULT: Final = (
 )
 
 
-def check(run: Run, name: str, jobs: Sequence[NewJob]) -> None:
+def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
     """Raise InvalidStep for what can be refused without the database."""
     if any(not isinstance(job, NewJob) for job in jobs):
         raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
@@ -62,7 +62,7 @@ def check(run: Run, name: str, jobs: Sequence[NewJob]) -> None:
             raise InvalidStep(run.job.kind, name, f"the results of {kind!r} cannot be stored: {error}") from error
 
 
-def as_own(run: Run, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
+def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
     """Return *jobs* with the header that makes them keep their results for *run*. Raises InvalidStep."""
     try:
         return [job.with_header(PARENT_HEADER, str(run.job.id)) for job in jobs]
@@ -77,7 +77,7 @@ def same_kind(one: str, other: str) -> bool:
     return one == other or (one in handlers and handlers[one] is handlers.get(other))
 
 
-def outcome(run: Run, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
+def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
     """The state, done or failed, and the value of a step whose *jobs* have *ended*."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
@@ -91,7 +91,7 @@ def outcome(run: Run, name: str, jobs: Sequence[NewJob], ended: Sequence[Gathere
     return "done", f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
 
 
-async def whole(store: Store, run: Run, name: str, number: int, text: str) -> str:
+async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
     """Return the stored value *text* with the results in it. Almost always they are, and nothing is awaited.
 
     Raises:
@@ -107,7 +107,7 @@ async def whole(store: Store, run: Run, name: str, number: int, text: str) -> st
     return _results(ended)
 
 
-def value(run: Run, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
+def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
     """The results in *text*, which `whole` has returned. Each has the type of its handler, if that is in *handlers*.
 
     Raises:
@@ -152,7 +152,7 @@ def _results(ended: Sequence[GatheredJob]) -> str:
     return "[" + ",".join(f"[{json.dumps(one.kind)},{one.value}]" for one in ended) + "]"
 
 
-def _again(run: Run, name: str) -> str:
+def _again(run: HostedRun, name: str) -> str:
     return f"let the job begin again here: supervisor jobs retry {run.job.id} --from {name!r}"
 
 

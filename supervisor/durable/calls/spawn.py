@@ -24,14 +24,14 @@ from urllib.parse import quote
 
 from supervisor.durable.branches.interruptions import Interrupted, Interruption
 from supervisor.durable.branches.tree import Branch, follow, running
-from supervisor.durable.calls.caller import Caller
-from supervisor.durable.journal.call import BRANCH_END, Call, Event, Hold, Procedure
+from supervisor.durable.calls.caller import StepCaller
+from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
 from supervisor.errors import BranchCancelled
 
 _ENDS, _IS_CANCELLED, _LINES_UP = 1, 2, 3
 
 
-class _BranchEvent(Event):
+class _BranchEvent(OrderedEvent):
     """A branch ends, is cancelled, or lines up for its start. The *turn* says which."""
 
     def __init__(self, branch: Branch, turn: int, fire: Callable[[], None]) -> None:
@@ -47,8 +47,8 @@ class _BranchEvent(Event):
         self._fire()
 
 
-class Spawned:
-    """One branch. `Branch` in model/branches.py describes it for users."""
+class SpawnedBranch:
+    """One branch. `JobBranch` in model/branches.py describes it for users."""
 
     ended_at = math.inf
     """When it was the turn of its end, by `Interruptions.tick`."""
@@ -64,7 +64,7 @@ class Spawned:
         self.item = item
         self._work = work
         self._context = copy_context()
-        self._is_task = of.steps._on_loop()
+        self._is_task = of.steps.is_on_loop()
 
     def __repr__(self) -> str:
         return f"<branch {self.name!r}>"
@@ -165,7 +165,7 @@ class Spawned:
 class _Join(Hold):
     """A wait for the result of one branch. Its subclasses wait for several *members*."""
 
-    def __init__(self, branch: Branch, members: list[Spawned]) -> None:
+    def __init__(self, branch: Branch, members: list[SpawnedBranch]) -> None:
         super().__init__(branch)
         self.members = members
 
@@ -214,7 +214,7 @@ class First(_Join):
         """When the first has ended."""
         return self.outcome().ended_at
 
-    def outcome(self) -> Spawned:
+    def outcome(self) -> SpawnedBranch:
         """That one."""
         return min(self.members, key=lambda one: one.ended_at)
 
@@ -224,26 +224,26 @@ class _Pool:
     """The branches that one parent has started under one name."""
 
     limit: float = math.inf
-    running: set[Spawned] = field(default_factory=set)
-    waiting: deque[Spawned] = field(default_factory=deque)
+    running: set[SpawnedBranch] = field(default_factory=set)
+    waiting: deque[SpawnedBranch] = field(default_factory=deque)
 
 
 class Spawns:
     """The spawned branches of one run."""
 
-    def __init__(self, steps: Caller) -> None:
+    def __init__(self, steps: StepCaller) -> None:
         self.steps = steps
-        self.all: list[Spawned] = []
+        self.all: list[SpawnedBranch] = []
         self._pools: defaultdict[tuple[Branch | None, str], _Pool] = defaultdict(_Pool)
 
-    def spawn(self, name: str, work: Callable[[], Any], item: object, mark: str, limit: float) -> Spawned:
+    def spawn(self, name: str, work: Callable[[], Any], item: object, mark: str, limit: float) -> SpawnedBranch:
         """Start *work* as a branch of the caller, as soon as there is room. *mark* stands for *item* in its name."""
         parent = self.steps.branch_for(name)
         branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), mark)
         del parent.tree.others[branch]  # until it starts
         branch.is_spawned = True
         branch.becomes_durable()
-        spawned = Spawned(self, branch, name, item, work)
+        spawned = SpawnedBranch(self, branch, name, item, work)
 
         def line_up() -> None:
             pool = self._pools[parent, name]
@@ -261,7 +261,7 @@ class Spawns:
         self.steps.at_conductor(add)
         return spawned
 
-    def make_room(self, ended: Spawned) -> None:
+    def make_room(self, ended: SpawnedBranch) -> None:
         """Let another branch take the place of *ended*."""
         pool = self._pools[ended.branch.parent, ended.name]
         pool.running.discard(ended)
@@ -276,7 +276,7 @@ class Spawns:
     def join(self, name: str, branches: object, how: type[_Join]) -> Any:
         """Wait for *branches*. *name* is for errors."""
         given = list(branches) if isinstance(branches, Iterable) else [None]
-        members = [one for one in given if isinstance(one, Spawned) and one.of is self]
+        members = [one for one in given if isinstance(one, SpawnedBranch) and one.of is self]
         if len(members) < len(given) or (how is First and not members):
             self.steps.refuse(name, "give a list of the branches that job.spawn has returned")
         call = how(self.steps.branch_for(name), members)
@@ -286,7 +286,7 @@ class Spawns:
             yield self.steps.conductor.ask(call)
             return call.outcome()
 
-        return self.steps._drive(call, procedure())
+        return self.steps.carry_out(call, procedure())
 
     def cancel_children(self, parent: Branch, since: int = 0) -> None:
         """Cancel the branches that *parent* has started, from this index of `all` on."""
@@ -304,5 +304,5 @@ class Spawns:
         calls = [one.branch.latest for one in self._unread() if one.branch.lineage.calls == 1]
         return [one for one in calls if one and one.kind == "message" and one.delivered and one.stored.state == "done"]
 
-    def _unread(self) -> list[Spawned]:
+    def _unread(self) -> list[SpawnedBranch]:
         return [one for one in self.all if one.ended_at < math.inf and not one.branch.joins]

@@ -25,7 +25,7 @@ from typing import Any, Final
 from supervisor import compatibility
 from supervisor.adapters import step_writes
 from supervisor.durable.branches.tree import follow, here
-from supervisor.durable.calls.caller import Caller, UserCall
+from supervisor.durable.calls.caller import StepCaller, UserCall
 from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
 from supervisor.durable.journal.call import Call, Procedure, Unsure
@@ -47,7 +47,7 @@ _NO_BLOCK: Final = nullcontext()
 class StepFunction:
     """One step with a function. The fields from `function` on are the arguments of `Job.step`."""
 
-    steps: Caller
+    steps: StepCaller
     call: Call
     form: Returned
     function: Callable[..., Any]

@@ -87,7 +87,7 @@ class WorkerSteps(Branching, Chance):
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
-        return self._drive(call, tries.procedure())
+        return self.carry_out(call, tries.procedure())
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Take back a step of the job that this one follows."""
@@ -104,7 +104,7 @@ class WorkerSteps(Branching, Chance):
         for_s = self._checked(name, check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
         call = self.new_call(name, "sleep", item=item)
         call.for_s = for_s
-        return self._drive(call, self._wait(call))
+        return self.carry_out(call, self._wait(call))
 
     def sleep_until(self, name: str, when: datetime, item: Item | None = None) -> Any:
         """Go on at *when*."""
@@ -113,12 +113,12 @@ class WorkerSteps(Branching, Chance):
             self.refuse(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
         call = self.new_call(name, "sleep", item=item)
         call.until = when
-        return self._drive(call, self._wait(call))
+        return self.carry_out(call, self._wait(call))
 
     def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
         """Go on when *signal* was sent, and give its value."""
         [call] = self._signals([signal], timeout, item)
-        return self._drive(call, self._wait(call))
+        return self.carry_out(call, self._wait(call))
 
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
         """Go on when one of *signals* was sent, and give its name and value."""
@@ -126,7 +126,7 @@ class WorkerSteps(Branching, Chance):
         if not 0 < len(names) <= MAX_SIGNALS:
             self.refuse("wait_for_first", f"give a list of 1 to {MAX_SIGNALS} names of signals")
         calls = self._signals(names, timeout, item)
-        return self._drive(calls[0], self._first(calls))
+        return self.carry_out(calls[0], self._first(calls))
 
     def _signals(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
         for_s = None if timeout is None else self._checked(names[0], check_seconds, "timeout", timeout, MAX_DELAY_S)
@@ -141,7 +141,7 @@ class WorkerSteps(Branching, Chance):
         call = self.new_call(topic, "message", item=item)
         if timeout is not None:
             call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
-        return self._drive(call, self._wait(call))
+        return self.carry_out(call, self._wait(call))
 
     def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
         """Take messages of *topic* until *condition* holds for their values, and give these."""
@@ -151,7 +151,7 @@ class WorkerSteps(Branching, Chance):
             None if timeout is None else self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
         )
         start = self.new_call(NOW, "branch", item=item)
-        return self._drive(start, self._until(start, topic, condition, for_s))
+        return self.carry_out(start, self._until(start, topic, condition, for_s))
 
     def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
         """Run *jobs* and give their results."""
@@ -164,7 +164,7 @@ class WorkerSteps(Branching, Chance):
         call = self.new_call(name, "jobs", item=item)
         texts = [f"{job.kind} {job.payload_json}" for job in jobs]
         call.digest, call.jobs, call.job_digests = digest_of_jobs(self.run.job.id, texts), jobs, [*map(hash_of, texts)]
-        return self._drive(call, self._gather(call))
+        return self.carry_out(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
         """End the handler. The job then forgets its steps, and starts afresh with *arguments*."""
@@ -203,7 +203,7 @@ class WorkerSteps(Branching, Chance):
 
     def wait_for_others(self) -> None:
         """Do what `others_ended` does, in a thread."""
-        if not self._tree.alone and not self._on_loop():
+        if not self._tree.alone and not self.is_on_loop():
             self.conductor.finish(self.others_ended())
 
     def _others_go_on(self) -> bool:
@@ -218,7 +218,7 @@ class WorkerSteps(Branching, Chance):
         """Raise unless the job may end now."""
         conductor = self.conductor
         if conductor.halted is not None and self.run.stop_reason is None:
-            raise asyncio.CancelledError if self._on_loop() and not self._tree.alone else Waiting
+            raise asyncio.CancelledError if self.is_on_loop() and not self._tree.alone else Waiting
         if (missing := self.unawaited.error(at_the_end=True)) is not None:
             self.refuse(missing.step, missing.reason)
         self._check_branches_ended()

@@ -27,7 +27,7 @@ from supervisor.model.payload import encode_value
 from supervisor.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Run, Store
+    from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.journal.call import Call
 
 trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
@@ -62,7 +62,7 @@ class StreamPart:
 class Streams:
     """The streams of one run. Any thread may use it; only `flush` is for the event loop."""
 
-    def __init__(self, run: Run, store: Store) -> None:
+    def __init__(self, run: HostedRun, store: Store) -> None:
         self._run = run
         self._store = store
         self._lock = threading.Lock()

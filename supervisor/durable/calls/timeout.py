@@ -37,7 +37,7 @@ class _Limit(Timer):
         return self.interruption.has_landed and self._interruptions.landed_in(self.branch) <= self._landed_before
 
 
-class TimeLimit:
+class LimitedBlock:
     """See `Job.timeout`. *use* counts the limits for its *item*."""
 
     _limit: _Limit | None = None

@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import async_transaction
@@ -32,15 +32,9 @@ from supervisor.model.steps import Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
-    from supervisor.durable.calls.caller import Caller
-    from supervisor.durable.host import Commit, Run
+    from supervisor.durable.calls.caller import StepCaller
+    from supervisor.durable.host import Commit, HostedRun
     from supervisor.durable.journal.call import Call, Procedure
-
-KEEP_VALUE: Final = (
-    "Keep what the block reads in the step's value: make it a function of the connection, and write "
-    "value = job.step_transaction(name, function, *args). Or set tx.value in the block of tx = "
-    "job.step_transaction(name)"
-)
 
 
 class Writes:
@@ -61,7 +55,7 @@ class Writes:
     _kind = (True, False)  # whether the connection is the worker's, and whether it is async
     _no_connection: BaseException | None = None
 
-    def __init__(self, steps: Caller, call: Call) -> None:
+    def __init__(self, steps: StepCaller, call: Call) -> None:
         self.call = call
         self.run = steps.run
         self.began = time.monotonic()
@@ -166,7 +160,7 @@ class Writes:
             yield conductor.stop_at(self.call, error)
 
 
-def writes_of_caller(run: Run) -> Writes | None:
+def writes_of_caller(run: HostedRun) -> Writes | None:
     """Those of the try that the caller is in. None outside of the steps of *run*."""
     call, started_in = inside_step.get(), trying.get()
     writes = (

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.queries.follow_ups import step_undone
@@ -34,15 +34,22 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
         return answer
     schema = steps.host.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
     note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
-    if inspect.iscoroutine(answer):
-        return _after(answer, steps, f"undone {label}", note)
-    with steps.transaction(f"undone {label}") as conn:
+
+    def as_transaction(write: Callable[[Any], object]) -> Any:
+        return steps.step(f"undone {label}", write, (), None, 1, None, 0, None, kind="transaction")
+
+    def mark(conn: Any) -> None:
         conn.execute(*note)
-    return answer
 
-
-async def _after(step: Awaitable[Any], steps: WorkerSteps, name: str, note: tuple[Any, ...]) -> Any:
-    value = await step
-    async with steps.transaction(name) as conn:
+    async def mark_async(conn: Any) -> None:
         await conn.execute(*note)
-    return value
+
+    async def after() -> Any:
+        value = await answer
+        await as_transaction(mark_async)
+        return value
+
+    if inspect.iscoroutine(answer):
+        return after()
+    as_transaction(mark)
+    return answer

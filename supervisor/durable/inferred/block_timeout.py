@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.db.connections.cancelling import cancelled_when
-from supervisor.durable.calls.caller import Caller
+from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.calls.one_try import QUERY_CANCELED
 from supervisor.durable.calls.step import too_late
 
@@ -32,7 +32,7 @@ class BlockLimit:
 
     _timeout: asyncio.Timeout
 
-    def __init__(self, steps: Caller, call: Call, seconds: float) -> None:
+    def __init__(self, steps: StepCaller, call: Call, seconds: float) -> None:
         self._run = steps.run
         self._call = call
         self._seconds = seconds

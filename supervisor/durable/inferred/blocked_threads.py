@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.tree import Branch, Tree
-from supervisor.durable.host import Run
+from supervisor.durable.host import HostedRun
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.model.steps import Waiting
 from supervisor.patches import Patch
@@ -32,7 +32,7 @@ patch = Patch(__name__)
 class InferredUnwinding(Unwinding):
     """Ends the branches of one run."""
 
-    def __init__(self, run: Run, tree: Tree) -> None:
+    def __init__(self, run: HostedRun, tree: Tree) -> None:
         super().__init__(run, tree)
         self._freed: dict[Branch, float] = {}
 

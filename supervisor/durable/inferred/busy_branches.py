@@ -25,7 +25,7 @@ from supervisor.durable.inferred.branch_states import BranchStates, awaits_threa
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.durable.journal.call import Call
 
 SHORT_S = 10.0
@@ -55,7 +55,7 @@ class Alarm(NamedTuple):
 class InferredRest(Rest):
     """Waits for the branches of one run. *alarms* are all that they have set, now and later."""
 
-    def __init__(self, run: Run, tree: Tree, alarms: list[Alarm]) -> None:
+    def __init__(self, run: HostedRun, tree: Tree, alarms: list[Alarm]) -> None:
         super().__init__(run, tree)
         self._all_alarms = alarms
         self._alarms: list[Alarm] | None = None

@@ -4,6 +4,14 @@ A digest has three parts: of the functions as they are loaded; of the files of t
 application's modules that it imports; and of the statements in these files. The last one ignores comments, docstrings
 and layout. Release 0.3.0 stores and reads only the first two.
 
+Changes: nothing. It reads the bytecode and the files of these modules.
+
+For: handlers with steps that are not strict, and have no `version`.
+
+Why: a run that leaves the stored way goes on after a deploy, and must stop otherwise.
+
+Without it: the code counts as changed only when the handler's `version` is.
+
 Elsewhere: what a run may do after a change (journal/journal.py, stuck.py).
 """
 
@@ -20,8 +28,12 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from supervisor.durable.inferred.digests import text_of
 from supervisor.durable.inferred.libraries import is_library
-from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of, text_of
+from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of
+from supervisor.patches import Patch
+
+patch = Patch(__name__)
 
 
 def is_same_code(stored: str, code: str) -> bool:
@@ -116,3 +128,8 @@ def _imports(source: bytes, package: str | None) -> list[str]:
             module = resolve_name("." * node.level + (node.module or ""), package)
             found += [module, *(f"{module}.{one.name}" for one in node.names)]
     return found
+
+
+@patch.probe
+def _sees_a_change() -> bool:
+    return _code_text(compile("a + b", "", "eval")) != _code_text(compile("a - b", "", "eval"))

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.interruptions import Interruption
 from supervisor.durable.branches.tree import Branch, upwards
+from supervisor.durable.inferred import code_digest
 from supervisor.durable.inferred.blocked_threads import InferredUnwinding
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
-from supervisor.durable.inferred.code_digest import code_of
 from supervisor.durable.inferred.holds import AtLimit, AtLock, Queue
 from supervisor.durable.inferred.matching import InferredJournal
 from supervisor.durable.inferred.pool_keys import PoolKeys
@@ -39,8 +39,8 @@ class InferredConductor(Conductor):
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
         assert self.run.handler is not None
-        version = self.run.handler.version
-        code = code_of(self.run.handler.fn) if version is None else code_of_version(version, strict=False)
+        version = self.run.handler.version or (None if code_digest.patch.on else 1)
+        code = code_digest.code_of(self.run.handler.fn) if version is None else code_of_version(version, strict=False)
         return InferredJournal(self.tree, steps, code, self.tree.blind)
 
     def _open(self, rows: Sequence[StoredStep]) -> None:

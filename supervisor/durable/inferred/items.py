@@ -28,8 +28,9 @@ from types import CodeType, FrameType
 from typing import Final
 from uuid import UUID
 
+from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.inferred.libraries import is_library
-from supervisor.durable.journal.origin import NO_DIGEST, digest_of
+from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.patches import Patch
 
 _IDS: Final = (str, int, UUID, Enum)

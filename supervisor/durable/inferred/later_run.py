@@ -20,7 +20,7 @@ from supervisor.durable.host import Store, finish_on
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Run
+    from supervisor.durable.host import HostedRun
     from supervisor.durable.inferred.tree import WatchedTree
 
 log = get_logger("worker")
@@ -29,7 +29,7 @@ log = get_logger("worker")
 class EarlierRuns:
     """The runs of a job before *run*. *resume* gives the tree its conductor."""
 
-    def __init__(self, run: Run, tree: WatchedTree, store: Store, resume: Callable[[], object]) -> None:
+    def __init__(self, run: HostedRun, tree: WatchedTree, store: Store, resume: Callable[[], object]) -> None:
         self._run = run
         self._tree = tree
         self._store = store

@@ -14,7 +14,7 @@ from types import MethodType
 from typing import Any
 
 from supervisor.durable.branches.tree import Branch
-from supervisor.durable.journal.origin import mark_of
+from supervisor.durable.inferred.digests import mark_of
 
 
 def name_of(function: Any, which: str) -> str:
@@ -50,7 +50,7 @@ class BlindSpots:
     sets: bool = False
 
 
-class Marks:
+class TaskMarks:
     """Those of one run."""
 
     def __init__(self, blind: BlindSpots) -> None:

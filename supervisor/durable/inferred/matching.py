@@ -19,18 +19,11 @@ from supervisor.db.queries.steps import Identity, StoredStep
 from supervisor.durable.branches.tree import Tree, lineages_of, upwards
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.code_digest import is_same_code
+from supervisor.durable.inferred.digests import is_partial, likeness, tell_apart
 from supervisor.durable.inferred.marks import BlindSpots
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
-from supervisor.durable.journal.origin import (
-    FORGOTTEN,
-    OUT_OF_TURN,
-    Origin,
-    is_blank,
-    is_partial,
-    likeness,
-    tell_apart,
-)
+from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin, is_blank
 
 _ORDINALS: Final = re.compile(r"#\d+")
 

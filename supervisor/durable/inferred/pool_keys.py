@@ -11,8 +11,8 @@ from collections import Counter
 from functools import cached_property
 
 from supervisor.db.queries.steps import StoredStep
+from supervisor.durable.inferred.digests import item_of
 from supervisor.durable.journal.keys import Keys, Use
-from supervisor.durable.journal.origin import item_of
 from supervisor.model.steps import forgotten_uses
 
 

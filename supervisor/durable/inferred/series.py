@@ -15,9 +15,13 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.durable.branches.ending import follows_from
 from supervisor.durable.journal.call import Call
+from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import SupervisorError
+from supervisor.model.outcome import Cancel, is_failure
 from supervisor.model.steps import MAX_SERIES_STEP_BYTES, StepName, inside_step
+from supervisor.runtime.causes import with_causes
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -101,3 +105,16 @@ class WorkerSeries:
     def no_retry_after(self, error: BaseException, advice: str) -> None:
         """Make the job dead if *error* ends its attempt."""
         self._steps.incurable.append((error, advice))
+
+
+def if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
+    """Return *error*, or a Cancel if each retry would raise it again."""
+    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
+    again = [call.error for call in steps.conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
+    for known, advice in steps.incurable:
+        ends_with_it = is_failure(error) and any(one is known for one in chain)
+        if ends_with_it and not any(follows_from(known, other) for other in again):
+            cancel = Cancel(advice)
+            cancel.__cause__ = error
+            return cancel
+    return error

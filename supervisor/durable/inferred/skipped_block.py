@@ -30,7 +30,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
 from supervisor.durable.inferred.block_exits import has_jumped, read_after, used_since
-from supervisor.durable.journal.origin import state_of
+from supervisor.durable.inferred.digests import state_of
 
 JUMP: Final = "return"
 """Stands for a jump among the names of variables. No variable has this name."""

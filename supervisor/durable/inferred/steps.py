@@ -12,16 +12,16 @@ from supervisor.durable.branches.progress import AT_ONCE
 from supervisor.durable.branches.tree import STRANGER, Branch, upwards
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.host import Host
-from supervisor.durable.inferred import branch_tasks, branch_threads
+from supervisor.durable.inferred import branch_tasks, branch_threads, transaction_block
 from supervisor.durable.inferred.branch_tasks import MessageTask
+from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
-from supervisor.durable.inferred.series import WorkerSeries, asking
+from supervisor.durable.inferred.series import WorkerSeries, asking, if_incurable
 from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
 from supervisor.durable.journal.call import Call, Procedure
-from supervisor.durable.journal.origin import digest_of
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_seconds
@@ -41,6 +41,8 @@ class InferredSteps(WorkerSteps):
 
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> TransactionBlock:
         """A block whose writes commit together with the step."""
+        if not transaction_block.patch.on:
+            super().transaction(name)
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         return TransactionBlock(self, self.new_call(name, "transaction", item=item), limit_s)
 
@@ -88,9 +90,15 @@ class InferredSteps(WorkerSteps):
     def _receives(self, call: Call) -> None:
         if call.receiver is not None and call.receiver.is_stranger:
             self._tree.others[call.receiver] = None
-        if (dormant := self._tree.dormant) and not call.in_series and self._on_loop():
+        if (dormant := self._tree.dormant) and not call.in_series and self.is_on_loop():
             for timer in [one for one in dormant if one.branch in upwards(call.receiver)]:
                 dormant.pop(timer)()
+
+    def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
+        """Name the skipped block that *error* comes from, or say that each retry of a series would raise it."""
+        if self.skipped_block is not None and transaction_block.misses_block(error):
+            return transaction_block.lost_variable(self, error)
+        return if_incurable(self, error) if self.incurable and by_handler else error
 
     def error_of(self, call: Call) -> BaseException:
         """What the failed *call* raises. Its class may be one that the handler has defined in this run."""

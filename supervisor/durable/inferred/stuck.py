@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from supervisor.durable.branches.replay import Replay
+from supervisor.durable.branches.replay import CatchUp
 from supervisor.durable.branches.tree import STRANGER
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 log = get_logger("worker")
 
 
-class Stuck(Replay):
+class Stuck(CatchUp):
     """Gets one run past the steps that it does not come to."""
 
     def __init__(self, conductor: Conductor, journal: InferredJournal, rest: InferredRest, at_locks: Queue) -> None:

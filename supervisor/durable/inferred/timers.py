@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any
 
-from supervisor import compatibility
 from supervisor.durable.inferred.tree import WatchedBranch
 from supervisor.durable.journal.call import TIMERS_PER_CALL, Timer
 from supervisor.durable.journal.origin import NO_DIGEST
@@ -35,7 +34,7 @@ class LoopTimer(Timer):
         """In programs of release 0.2.0 it limits each run."""
         conductor = self.branch.tree.conductor
         assert conductor is not None
-        return self.has_row or not compatibility.keeps("timeout_around_wait", conductor.run.job.kind)
+        return self.has_row or not conductor.journal.keeps("timeout_around_wait")
 
     def set(self, handle: asyncio.Handle) -> None:
         """Let it run. *handle* is the loop's promise to call `passed`."""

@@ -3,6 +3,14 @@
     an earlier run has committed it      the block is left at the first use of its connection; `value` is as stored
     it was rolled back by an error       that error is raised again, before the block
 
+Changes: nothing. It reads the variables, the source and the bytecode of the function with the block.
+
+For: handlers that are not strict, and use that form.
+
+Why: Python cannot skip a block, and a later run would miss what the block has done to variables.
+
+Without it: the block form is refused, as in a strict handler. Give `step_transaction` a function.
+
 Elsewhere: the transaction (calls/transaction.py); the connection of a block that is left
 (db/connections/committed_step.py); what a run misses by that (skipped_block.py); its timeout (block_timeout.py).
 """
@@ -12,14 +20,15 @@ from __future__ import annotations
 import inspect
 import sys
 import time
+from contextlib import nullcontext
 from types import FrameType, TracebackType
 from typing import Any, Final
 
 from supervisor import compatibility
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
 from supervisor.db.queries.steps import StoredStep
-from supervisor.durable.calls.caller import Caller
-from supervisor.durable.calls.transaction import KEEP_VALUE, Writes
+from supervisor.durable.calls.caller import StepCaller
+from supervisor.durable.calls.transaction import Writes
 from supervisor.durable.inferred.block_timeout import BlockLimit
 from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, Unwatched, digest_of_block
 from supervisor.durable.journal.call import Call, Procedure
@@ -30,8 +39,17 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, inside_step
+from supervisor.patches import Patch
 
 _STOP: Final = "stop"
+_NO_YIELD: Final = "generator didn't yield"
+KEEP_VALUE: Final = (
+    "Keep what the block reads in the step's value: make it a function of the connection, and write "
+    "value = job.step_transaction(name, function, *args). Or set tx.value in the block of tx = "
+    "job.step_transaction(name)"
+)
+
+patch = Patch(__name__)
 
 
 class TransactionBlock(Unwatched):
@@ -41,7 +59,7 @@ class TransactionBlock(Unwatched):
         value: What is stored with the step, as JSON. The handler may set it in the block, and read it after the block.
     """
 
-    def __init__(self, steps: Caller, call: Call, timeout_s: float | None) -> None:
+    def __init__(self, steps: StepCaller, call: Call, timeout_s: float | None) -> None:
         self._steps = steps
         self._call = call
         self._timeout_s = timeout_s
@@ -218,3 +236,33 @@ class TransactionBlock(Unwatched):
 
     def _row(self) -> StoredStep:
         return self._writes.done(self._text(), self._mark())
+
+
+def misses_block(error: BaseException) -> bool:
+    """Whether *error* is what Python raises if the block of a transaction was skipped, and the handler relies on it."""
+    if isinstance(error, NameError):
+        return isinstance(error, UnboundLocalError) or "free variable" in str(error)
+    return isinstance(error, AlreadyCommitted) or (type(error) is RuntimeError and error.args == (_NO_YIELD,))
+
+
+def lost_variable(steps: StepCaller, error: BaseException) -> InvalidStep:
+    """The error that explains such an *error*."""
+    if isinstance(error, NameError):
+        reason = f"its block ran in an earlier run, so the variables that it sets are missing ({error}). {KEEP_VALUE}"
+    else:
+        reason = (
+            "later runs leave its block at the first use of the connection, and the context manager around it cannot "
+            "be left there. Let that only pass the connection on, and the result of __exit__ back"
+        )
+    lost = InvalidStep(steps.run.job.kind, steps.skipped_block or "", reason)
+    lost.__cause__ = error
+    return lost
+
+
+@patch.probe
+def _sees_a_change() -> bool:
+    values: list[int] = []
+    with nullcontext():
+        watch = BlockWatch(sys._getframe(), alone=True, handler=None)
+        values.append(1)
+    return "values" in watch.changes(failed=True) and bool(values)

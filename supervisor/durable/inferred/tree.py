@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.durable.branches.tree import Branch, Tree, here, running
 from supervisor.durable.inferred.first_run import Early
-from supervisor.durable.inferred.marks import BlindSpots, Marks, label_of, name_of
+from supervisor.durable.inferred.marks import BlindSpots, TaskMarks, label_of, name_of
 from supervisor.durable.journal.call import Timer
 from supervisor.model.job import Job
 
@@ -111,9 +111,9 @@ class WatchedTree(Tree):
         """The time limits that libraries have set, each with what hands it to the journal."""
 
     @cached_property
-    def marks(self) -> Marks:
+    def marks(self) -> TaskMarks:
         """Names the tasks of `as_completed`."""
-        return Marks(self.blind)
+        return TaskMarks(self.blind)
 
     def notice(
         self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: tuple[str, int] = ("", 0)

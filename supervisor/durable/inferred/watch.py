@@ -11,7 +11,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 
-from supervisor.durable.inferred import blocked_threads, branch_states, items, leftovers, local_classes
+from supervisor.durable.inferred import (
+    blocked_threads,
+    branch_states,
+    code_digest,
+    items,
+    leftovers,
+    local_classes,
+    transaction_block,
+)
 from supervisor.durable.inferred.branch_tasks import watch_tasks
 from supervisor.durable.inferred.branch_threads import watch_threads
 from supervisor.durable.inferred.locks import watch_locks
@@ -31,7 +39,7 @@ def watch(loop: asyncio.AbstractEventLoop | None) -> None:
 def _watch_process() -> None:
     watch_threads()
     watch_locks()
-    for looks in (blocked_threads, branch_states, items, leftovers, local_classes):
+    for looks in (blocked_threads, branch_states, code_digest, items, leftovers, local_classes, transaction_block):
         looks.patch.apply()  # they replace nothing, but have probes
 
 

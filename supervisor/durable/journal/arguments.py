@@ -12,25 +12,32 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
+from supervisor.durable.journal.origin import part_of
+
+_PLAIN: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
-_DEEPEST: Final = 6
+_DEEPEST: Final = 8
 
 
-def data_of(value: Any, depth: int = 0) -> Any:
-    """*value* with None in place of all but scalars, collections, pydantic models and frozen dataclasses."""
+def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
+    """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
+    return f"{part_of(salt, repr(_data(args, 0)) if args else '', key)}.."
+
+
+def _data(value: Any, depth: int) -> Any:
     kind = type(value)
-    if issubclass(kind, _SCALARS):
+    if kind in _PLAIN:
         return value
+    if issubclass(kind, _SCALARS):
+        return str(value)
     if depth > _DEEPEST:
         return None
     if issubclass(kind, tuple) or kind is list:
-        return tuple([data_of(one, depth + 1) for one in value])
-    if kind in (set, frozenset):
-        return frozenset(one for one in value if issubclass(type(one), _SCALARS))
-    if kind is dict:
-        return {key: data_of(one, depth + 1) for key, one in list(value.items()) if issubclass(type(key), _SCALARS)}
-    if issubclass(kind, BaseModel):
-        return data_of({name: vars(value).get(name) for name in value.model_fields_set}, depth)
+        return tuple([_data(one, depth + 1) for one in value])
+    if kind in (set, frozenset, dict):
+        return sorted(repr(_data(one, depth + 1)) for one in list(value.items() if kind is dict else value))
+    if issubclass(kind, BaseModel):  # a default may be made anew in each run, such as the time
+        return _data({name: vars(value).get(name) for name in value.model_fields_set}, depth)
     if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
-        return data_of({name: getattr(value, name, None) for name in kind.__dataclass_fields__}, depth)
+        return _data({name: getattr(value, name, None) for name in kind.__dataclass_fields__}, depth)
     return None

@@ -64,7 +64,7 @@ class Call:
     use = 0
     """Which use of its name for that item it is, in all branches together."""
     interrupted = False
-    """Whether `job.timeout` or `Branch.cancel` has tried to end it."""
+    """Whether `job.timeout` or `JobBranch.cancel` has tried to end it."""
     in_series = False
     """Whether a library has made it for `branch` (inferred/series.py)."""
 
@@ -175,7 +175,7 @@ class Call:
         return InvalidStep(job.kind, self.label, f"{reason}. To give the value: {command}")
 
 
-class Event(Call):
+class OrderedEvent(Call):
     """What happens to a branch that does not wait for it. It has a place in the order of outcomes."""
 
     def fire(self) -> None:
@@ -183,7 +183,7 @@ class Event(Call):
         raise NotImplementedError
 
 
-class Timer(Event):
+class Timer(OrderedEvent):
     """A time limit. It is a wait that is stored only if it fires, or if the job leaves its worker."""
 
     def __init__(self, branch: Branch, for_s: float) -> None:

@@ -13,7 +13,7 @@ from supervisor.db.queries.steps import StepNote
 from supervisor.durable.calls.stream import Streams
 
 if TYPE_CHECKING:
-    from supervisor.durable.host import Run, Store
+    from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.journal.call import Call
 
 _OPENING: Final = threading.Lock()
@@ -25,7 +25,7 @@ class Notes:
     streams: Streams | None = None
     """What the run has written. That is stored before the steps, so the text of a stored step is complete."""
 
-    def __init__(self, run: Run, store: Store) -> None:
+    def __init__(self, run: HostedRun, store: Store) -> None:
         self._run = run
         self._store = store
         self._calls: dict[Call, None] = {}

@@ -197,6 +197,8 @@ class _Trial:
         runs.drains = lambda: bool(self._drains) and _calls(ledger.events()) >= self._drains[0]
         runs.job_id = job_id
         self._carry_out(runs.start())
+        if new_job.kind.endswith("undone"):
+            self._carry_out(_declare_follow_up(new_job.kind))
         self._plan_a_death()
         job.status = self._to_the_end(runs, ledger)
         [end] = self._carry_out(_ended(job_id))
@@ -253,6 +255,13 @@ class _Trial:
             self._send(next(iter(self._unsent)))
             return True
         return False
+
+
+def _declare_follow_up(kind):
+    from supervisor.db.queries import follow_ups  # release 0.2.0 has none
+    from supervisor.model.handler import registry
+
+    yield follow_ups.declare(_SCHEMA, {kind: registry()[kind].follow_up})
 
 
 def _ended(job_id):

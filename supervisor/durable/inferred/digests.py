@@ -1,0 +1,193 @@
+"""Digests of any arguments, by which a call without an item is matched with its stored step.
+
+Always true: a digest is the same in every process for equal values. It never contains an address.
+
+Elsewhere: their parts (`Origin` in journal/origin.py); matching (matching.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from pathlib import PurePath
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final
+from uuid import UUID
+
+from pydantic import BaseModel
+
+from supervisor.durable.journal.origin import hash_of, part_of
+from supervisor.durable.values import stored_classes
+from supervisor.model.job import Job
+
+_PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
+_PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
+_FIXED: Final = (*_PRINTABLE, tuple, frozenset)
+_FUTURES: Final = (asyncio.Future, Future)
+_PARTLY: Final = "?"
+"""Ends the digest of arguments among which is an object that shows nothing of itself."""
+_MOST_VALUES: Final = 5000
+_DEEPEST: Final = 8
+
+
+def digest_of(
+    salt: int, args: tuple[Any, ...], function: Callable[..., Any] | None = None, key: str | None = None
+) -> str:
+    """The digest of a call of *function* with *args*.
+
+    Args:
+        salt: With another one, equal values give another digest.
+        key: The step's own key. It is left out, because it follows from the origin.
+    """
+    bound: list[Any] = []
+    if _PLAIN.issuperset(map(type, args)):
+        first = part_of(salt, repr(args) if args else "", key)
+    else:
+        first = part_of(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
+        bound = writer.private
+    if function is not None and (type(function) is not FunctionType or function.__closure__ or function.__defaults__):
+        bound += _bound(function)
+    if not bound:
+        return f"{first}.."
+    both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
+    return ".".join([first, *(part_of(salt, _Writer().write(each) if each else "", key) for each in both)])
+
+
+def likeness(one: str, other: str) -> int:
+    """How many of the leading parts of two digests agree. 0: the arguments differ."""
+    pairs = list(zip(one.split("."), other.split("."), strict=False))
+    return next((index for index, (left, right) in enumerate(pairs) if left != right), len(pairs))
+
+
+def item_of(digest: str) -> str:
+    """The part of *digest* that says best which item a step is for, as `step_undone` in SQL reads it."""
+    return digest.removeprefix(".").partition(".")[0]
+
+
+def is_partial(digest: str) -> bool:
+    """Whether calls with this digest may still have different arguments."""
+    return _PARTLY in digest
+
+
+def tell_apart(one: str, other: str) -> bool:
+    """Whether two digests agree in everything, or in something that calls with other items would not share."""
+    return one == other or any(one.split(".")[: likeness(one, other)])
+
+
+def mark_of(args: Iterable[object]) -> str:
+    """A short digest of the arguments of a branch, for its name."""
+    shown = [one for one in args if not issubclass(type(one), list | set)]
+    return "~" + hash_of(_Writer(mappings=False).write(shown))[:8]
+
+
+def state_of(value: object) -> str:
+    """A digest of *value*, which changes if the value or its plain attributes change."""
+    return hash_of(_Writer(by_id=False).write(value))
+
+
+def text_of(value: object) -> str:
+    """*value* as a text that is the same in every process."""
+    return _Writer().write(value)
+
+
+def _bound(function: Callable[..., Any]) -> list[Any]:
+    """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
+    if isinstance(function, partial):
+        return [*function.args, *function.keywords.values(), *_bound(function.func)]
+    if isinstance(function, MethodType):
+        return [function.__self__]
+    if not isinstance(function, FunctionType):
+        return [] if inspect.isroutine(function) or isinstance(function, type) else [function]
+    found = [*(function.__defaults__ or ())]
+    for cell in function.__closure__ or ():
+        try:
+            found.append(cell.cell_contents)
+        except ValueError:  # the variable has no value yet
+            continue
+    return [one for one in found if not isinstance(one, list | set | Job | FunctionType)]
+
+
+class _Writer:
+    """Writes values as text, up to a limit of size.
+
+    Args:
+        by_id: An object that has an id is known by that alone.
+        mappings: Whether to read those that are no dicts. That runs their code.
+
+    Attributes:
+        private: The private data of the values that have shown nothing, such as a URL.
+    """
+
+    def __init__(self, *, by_id: bool = True, mappings: bool = True) -> None:
+        self.private: list[Any] = []
+        self._mappings = mappings
+        self._by_id = by_id
+        self._left = _MOST_VALUES
+        self.partly = False
+
+    def write(self, value: Any, depth: int = 0) -> str:
+        self._left -= 1
+        kind = type(value)
+        if kind in _PLAIN:
+            return repr(value)
+        if issubclass(kind, _PRINTABLE):
+            return str(value)
+        if self._left < 0 or depth > _DEEPEST or issubclass(kind, Job | BaseException | ModuleType):
+            return kind.__name__
+        inner = partial(self.write, depth=depth + 1)
+        if issubclass(kind, list | tuple):
+            return f"[{len(value)}:{','.join(inner(one) for one in value[: max(0, self._left)])}]"
+        if issubclass(kind, set | frozenset):
+            return f"{{{','.join(sorted(_Writer().write(one, depth + 1) for one in value))}}}"
+        if issubclass(kind, Mapping if self._mappings else dict):
+            pairs = list(value.items() if self._mappings else dict.items(value))
+            keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in pairs), key=_first)
+            return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
+        if issubclass(kind, _FUTURES) and value.done() and not value.cancelled():
+            # `exception()` of a task would keep Python from logging an error that nobody has read.
+            return inner(value.result()) if value._exception is None else "failed"
+        if issubclass(kind, type | FunctionType):
+            return str(value.__qualname__)
+        attributes = _attributes(value, by_id=self._by_id)
+        self.partly = self.partly or not attributes
+        if not attributes and isinstance(kind.__hash__, FunctionType):  # it is a value, and does not change
+            state = sorted(stored_classes.state_of(value).items(), key=_first)
+            self.private += [one for name, one in state if issubclass(type(one), _FIXED) and "hash" not in name]
+        return f"{kind.__name__}{inner(attributes)}"
+
+
+def _first(pair: tuple[str, Any]) -> str:
+    return pair[0]
+
+
+def _attributes(value: Any, *, by_id: bool) -> dict[str, Any]:
+    """What tells *value* from other objects of its class. No property is read: it might do anything."""
+    kind = type(value)
+    found = {name: one for name, one in _stored_attributes(value) if not _is_cache(kind, name)}
+    if issubclass(kind, BaseModel) or hasattr(kind, "__dataclass_fields__"):
+        return found
+    plain = {name: one for name, one in found.items() if issubclass(type(one), _PRINTABLE)}
+    return {"id": plain["id"]} if by_id and "id" in plain else plain
+
+
+def _is_cache(kind: type, name: str) -> bool:
+    return any(type(vars(one).get(name)).__name__ == "cached_property" for one in kind.__mro__)
+
+
+def _stored_attributes(value: Any) -> Iterator[tuple[str, Any]]:
+    slots = [one for kind in type(value).__mro__ for one in vars(kind).values() if inspect.ismemberdescriptor(one)]
+    for name in ("__dict__", *(slot.__name__ for slot in slots if not slot.__name__.startswith("_"))):
+        try:
+            one = object.__getattribute__(value, name)
+        except AttributeError:
+            continue
+        if name == "__dict__":
+            yield from ((key, each) for key, each in list(one.items()) if not str(key).startswith("_"))
+        else:
+            yield name, one
