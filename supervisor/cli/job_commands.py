@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli import trial
-from supervisor.cli.error_report import wrong_use
+from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.control.job_commands import CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
@@ -122,9 +122,9 @@ class _RetryForm(CommandForm):
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
         if answer.done and self._new_keys:
-            out.print("The repeated steps get new keys, so providers do their work again.")
+            say("the repeated steps get new keys, so providers do their work again")
         elif answer.done and self._repeats:
-            out.print("The repeated steps keep their keys, so providers may skip them. --new-keys gives them new ones.")
+            say("the repeated steps keep their keys, so providers may skip them; --new-keys gives them new ones")
 
 
 class _CancelForm(CommandForm):

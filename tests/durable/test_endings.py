@@ -12,12 +12,13 @@ from supervisor.db.queries import operator
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 from tests.durable.test_follow_ups import declared, undoing
+from tests.durable.test_items import for_each, replay_of
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "tasks without items"])
+@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "strict loop", "strict spawned", "tasks without items"])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_retry_repeats_only_the_items_that_were_undone(stage, way, seed, request):
     if seed % 2:
@@ -31,7 +32,7 @@ def test_a_retry_repeats_only_the_items_that_were_undone(stage, way, seed, reque
             await job.undo(step, stage.do, "undo")
 
     async def order(job: Job):
-        left, room = list("abcd"), asyncio.Semaphore(2)
+        left, room = list("abcd"), asyncio.Semaphore(4 if "strict" in way else 2)
 
         async def call(*words):
             keys.setdefault(words, []).append(job.step_key())
@@ -42,19 +43,13 @@ def test_a_retry_repeats_only_the_items_that_were_undone(stage, way, seed, reque
                 for name in ("charge", "mail"):
                     await job.step(name, call, name, item, item=None if "without" in way else item)
 
-        async def worker():
-            while left:
-                await one(left.pop(0))
-
-        await (
-            worker() if way == "loop" else asyncio.gather(*((worker(), worker()) if way == "pool" else map(one, left)))
-        )
+        await for_each(job, way, one, left)
         await job.step("total", call, "total", "")
         if "undo" not in stage.effects:
             raise Cancel("no")
         await job.sleep("rest", DAY)
 
-    stage.play(order, when_dead=declared(undo)).retry().done()
+    stage.play(order, when_dead=declared(undo), replay=replay_of(way)).retry().done()
     assert {words: len(set(used)) for words, used in keys.items() if len(used) > 1} == {
         **{("charge", item): 2 for item in undone}, **{("mail", item): 1 for item in undone}, ("total", ""): 1,
     }  # fmt: skip

@@ -18,7 +18,24 @@ pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-@pytest.mark.parametrize("way", ["loop", "tasks", "pool"])
+def replay_of(way):
+    return "strict" if "strict" in way else "inferred"
+
+
+async def for_each(job, way, function, items):
+    async def worker():
+        while items:
+            await function(items.pop(0))
+
+    if "loop" in way:
+        await worker()
+    elif "spawned" in way:
+        await job.wait_all([job.spawn("one", function, item, item=item) for item in items])
+    else:
+        await asyncio.gather(*((worker(), worker()) if way == "pool" else map(function, items)))
+
+
+@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "strict loop", "strict spawned"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_item_has_its_own_steps_and_key_in_whatever_order_it_comes(stage, way, seed):
     chance, keys = random.Random(seed), set()
@@ -39,16 +56,10 @@ def test_each_item_has_its_own_steps_and_key_in_whatever_order_it_comes(stage, w
             await job.sleep("rest", DAY, item=order)
             await job.step("ship", stage.do, "ship", order, item=order)
 
-        async def worker():
-            while left:
-                await one(left.pop())
-
-        await (
-            worker() if way == "loop" else asyncio.gather(*(map(one, left) if way == "tasks" else (worker(), worker())))
-        )
+        await for_each(job, way, one, left)
         return [found[order] for order in range(5)]
 
-    assert stage.play(orders).result == [f"charge {order}" for order in range(5)]
+    assert stage.play(orders, replay=replay_of(way)).result == [f"charge {order}" for order in range(5)]
     assert sorted(stage.effects) == [f"{what} {order}" for what in ("charge", "ship") for order in range(5)]
     assert len(keys) == len({key for _, key in keys}) == 5
 

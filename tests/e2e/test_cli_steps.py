@@ -52,6 +52,25 @@ def test_an_operator_sends_messages_and_sees_those_that_wait(cli: Cli, db: Datab
     cli("jobs", "send", "999", "t").refused(exit_codes.FAILED, "job 999 is unknown")
 
 
+def test_an_operator_finds_the_messages_of_an_ended_job_and_hands_them_on(cli: Cli, db: Database) -> None:
+    [ended], [other] = enqueue(db, "k"), enqueue(db, "k")
+    db.execute("select supervisor.send(%s, '[b]line')", [ended])
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [ended])
+    assert "[b]line" in cli("jobs", "unreceived").out
+    assert cli("jobs", "hand-on", str(ended), str(other)).out == f"1 handed on to job {other}\n"
+    assert cli("jobs", "unreceived", "--json").document == {"unreceived": []}
+    cli("jobs", "hand-on", str(ended), str(other)).refused(exit_codes.FAILED, "has left no message")
+
+
+@pytest.mark.parametrize(("flags", "said"), [((), "keep their keys"), (("--new-keys",), "get new keys")])
+def test_a_retry_from_a_step_says_what_becomes_of_the_keys(cli, db, flags, said):
+    [job_id] = enqueue(db, "k")
+    begun(db, job_id, "charge")
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
+    assert said in cli("jobs", "retry", str(job_id), "--from", "charge", *flags).err
+    assert db.rows("select renewed from supervisor.past_step") == [(bool(flags),)]
+
+
 def test_a_job_that_waits_says_for_what_and_a_signal_lets_it_go_on(cli: Cli, db: Database, service: Start) -> None:
     service(handlers=HANDLERS, processes=1)
     [job_id] = enqueue(db, "d.approval", {"name": ODD})

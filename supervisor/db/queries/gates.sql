@@ -89,6 +89,8 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
                select h.job_id from {schema}.gated h
                 where h.ordering_key = g.ordering_key
                   and (h.gate is null or h.gate in ({concurrency_gate}, {rate_gate}) or (h.gate = {dead_gate} and h.ordering_hold))
+                union all
+               select h.job_id from {schema}.key_hold h where h.key = g.ordering_key and h.ordering
                 limit %(some)s)
            when {concurrency_gate} then array(
                select h.job_id from {schema}.gated h
