@@ -38,7 +38,7 @@ def _asked():
     words.add_argument("--programs", type=int, default=300)
     words.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--only", type=int, nargs="+", help="only the programs of these numbers, cut at every point")
-    words.add_argument("--everywhere", type=int, default=101, help="one of so many programs is cut at every point")
+    words.add_argument("--everywhere", type=int, default=101, help="one of so many is cut at every point; 0: none")
     words.add_argument("--service", action="store_true", help="on a service, with kills, stops and cancels")
     words.add_argument("--previous", action="store_true", help="against the published release")
     words.add_argument("--unvaried", action="store_true", help="only plain asyncio and threads, none strict")
@@ -86,7 +86,7 @@ def _drained(asked, programs, drained):
     for number, program in programs.items():
         rng, text = random.Random(f"cuts {asked.seed} {number}"), source(program)
         jobs = [drained.run(text, Cuts.random(rng))]
-        if asked.only or number % asked.everywhere == 0:
+        if asked.everywhere and (asked.only or number % asked.everywhere == 0):
             jobs += drained.everywhere(text, rng)
         figures.add(number, map(judge, jobs))
         if number in figures.wrong or figures.programs % _SAID_EVERY == 0:

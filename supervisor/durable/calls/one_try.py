@@ -46,7 +46,7 @@ class Try(Writes):
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
             if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
-                self._steps.conductor.finish(streams.flush())
+                self._steps.conductor.finish(streams.flush_before_commit(self.call))
         except BaseException as error:
             if self.waits:
                 self.roll_back(error)
@@ -63,7 +63,7 @@ class Try(Writes):
         try:
             value = await work
             if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
-                await streams.flush()
+                await streams.flush_before_commit(self.call)
         except GeneratorExit:
             raise
         except BaseException as error:

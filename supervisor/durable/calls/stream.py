@@ -166,6 +166,14 @@ class Streams:
             if (error := await asyncio.shield(self._sending)) is not None:
                 raise error
 
+    async def flush_before_commit(self, call: Call) -> None:
+        """Do what `flush` does, if the open transaction of *call* has written chunks.
+
+        A test has one connection. What another branch is sending there waits for this very transaction.
+        """
+        if call in self._open and (self._store.streams_live or self._sending is None or self._sending.done()):
+            await self.flush()
+
     async def _send(self) -> SupervisorError | None:
         batch: list[StreamChange] = []
         chars = 0
