@@ -136,10 +136,12 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.model.finders import find
     from supervisor.model.handler import registry
     from supervisor.runtime import log
+    from supervisor.runtime.application_log import leave_root_logger
     from supervisor.worker.registry import import_handlers
 
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
+    leave_root_logger()
     try:
         import_handlers(settings.handlers)
     except HandlersFailed as error:

@@ -58,7 +58,7 @@ _FILTERS = (*jobs.FILTERS, "before", "after")
 _MOST_BACK = 4_000
 
 
-class Dashboard(Protocol):
+class Answering(Protocol):
     """What the routes need of the application (app.py)."""
 
     guard: AccessGuard
@@ -70,7 +70,7 @@ class Dashboard(Protocol):
     async def command_form(self, request: Request) -> list[tuple[str, str]]: ...
 
 
-def routes(dashboard: Dashboard, views: Mapping[str | None, DatabaseView]) -> list[BaseRoute]:
+def routes(dashboard: Answering, views: Mapping[str | None, DatabaseView]) -> list[BaseRoute]:
     """The routes of one dashboard. *views* has its databases by name, or its only one as None."""
     static = Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static")
     found: list[BaseRoute] = [
@@ -92,7 +92,7 @@ def routes(dashboard: Dashboard, views: Mapping[str | None, DatabaseView]) -> li
     ]
 
 
-def _of_database(dashboard: Dashboard, view: DatabaseView) -> list[BaseRoute]:
+def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
     answers, settings = view.answers, view.settings
     pages: list[tuple[str, str, str, PageEndpoint]] = [
         ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
@@ -129,14 +129,14 @@ def _of_database(dashboard: Dashboard, view: DatabaseView) -> list[BaseRoute]:
     return found
 
 
-def _shown(dashboard: Dashboard, name: str, answer: PageEndpoint) -> Endpoint:
+def _shown(dashboard: Answering, name: str, answer: PageEndpoint) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         return dashboard.answer(request, await answer(request), here=name)
 
     return endpoint
 
 
-def _job_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _job_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         given = await dashboard.command_form(request)
         fields = dict(given)
@@ -177,13 +177,13 @@ def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     return endpoint
 
 
-async def _all_fields(dashboard: Dashboard, request: Request) -> dict[str, str]:
+async def _all_fields(dashboard: Answering, request: Request) -> dict[str, str]:
     """The parameters of a command's address and the fields of its form. A filter counts in either place."""
     given = [*request.query_params.items(), *await dashboard.command_form(request)]
     return {name: value for name, value in given if name != csrf.FIELD}
 
 
-def _all_jobs_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _all_jobs_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         page = await all_jobs.go_on(view.answers, await _all_fields(dashboard, request))
         if page.data["next"] or wants_json(request):
@@ -193,7 +193,7 @@ def _all_jobs_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _all_queues_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _all_queues_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         done = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), "the dashboard")
         if wants_json(request):
@@ -203,7 +203,7 @@ def _all_queues_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _failure_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _failure_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
         done = await actions.carry_out_on_failure(view.answers, view.trials, fields)
@@ -214,7 +214,7 @@ def _failure_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _queue_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _queue_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
         done = await actions.carry_out_on_queue(view.answers, fields, "the dashboard")
@@ -225,7 +225,7 @@ def _queue_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _need_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _need_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
         done = await actions.carry_out_on_need(view.answers, fields, "the dashboard")
@@ -236,7 +236,7 @@ def _need_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _schedule_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _schedule_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
         done = await actions.carry_out_on_schedule(view.answers, fields, "the dashboard")
@@ -247,7 +247,7 @@ def _schedule_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _event_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
+def _event_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         given = await dashboard.command_form(request)
         ids = actions.chosen_ids([value for name, value in given if name == "id"], "event")
@@ -259,7 +259,7 @@ def _event_command(dashboard: Dashboard, view: DatabaseView) -> Endpoint:
     return endpoint
 
 
-def _login(dashboard: Dashboard) -> Endpoint:
+def _login(dashboard: Answering) -> Endpoint:
     guard = dashboard.guard
 
     async def endpoint(request: Request) -> Response:
@@ -282,7 +282,7 @@ def _login(dashboard: Dashboard) -> Endpoint:
     return endpoint
 
 
-def _logout(dashboard: Dashboard) -> Endpoint:
+def _logout(dashboard: Answering) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         await dashboard.form(request)
         response = _see(request, "/login", {})

@@ -184,6 +184,12 @@ def frame_of(link: Any) -> FrameType | None:
     return getattr(link, "cr_frame", None) or getattr(link, "ag_frame", None) or getattr(link, "gi_frame", None)
 
 
+@patch.probe
+def _finds_the_caller() -> bool:
+    task = asyncio.current_task()
+    return task is not None and bool(Census(task.get_loop()).tasks and of_task(task, None))
+
+
 def in_debugger() -> bool:
     """Whether a thread is at the prompt of a debugger."""
     stacks = map(traceback.walk_stack, current_frames().values() if patch.on else ())

@@ -26,7 +26,7 @@ _LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueR
 _LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
 
 
-class Sink:
+class LineLogger:
     """The logger behind structlog's processors. Each method is named after a level."""
 
     def __init__(self, write: Write, name: str = "", *_: object) -> None:
@@ -48,7 +48,7 @@ def adopt_structlog(write: Write) -> None:
     factory, processors = config["logger_factory"], config["processors"]
     if type(factory) in _PRINTING and all(file is None or _is_terminal(file) for file in vars(factory).values()):
         kept = [one for one in processors if type(one) not in _LAYOUTS or one is not processors[-1]]
-        structlog.configure(processors=kept, logger_factory=partial(Sink, write))
+        structlog.configure(processors=kept, logger_factory=partial(LineLogger, write))
 
 
 def adopt_root_logger(write: Write, least: int) -> None:
@@ -65,6 +65,12 @@ def adopt_root_logger(write: Write, least: int) -> None:
     others = [one for one in root.handlers if one is not ours]
     # A filter may change the record, so it has to come first.
     root.handlers[:] = sorted([ours, *others], key=lambda one: one is ours or not one.filters)
+
+
+def leave_root_logger() -> None:
+    """Give the root logger its own handlers back, so that `logging.basicConfig` works as in a plain program."""
+    root = logging.getLogger()
+    root.handlers[:] = [own for one in root.handlers for own in (one.terminals if isinstance(one, _Records) else [one])]
 
 
 class _Records(logging.Handler):

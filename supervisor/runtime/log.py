@@ -38,7 +38,7 @@ from typing import Any, Final, Literal, TextIO
 
 import structlog
 
-from supervisor.runtime.application_log import Sink, adopt_root_logger, adopt_structlog
+from supervisor.runtime.application_log import LineLogger, adopt_root_logger, adopt_structlog
 from supervisor.runtime.console_line import ConsoleLine
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
@@ -182,7 +182,7 @@ def adopt_logging() -> None:
     """Make lines of what the application logs. Call this again after code that may have configured its logging."""
     if not structlog.is_configured():
         structlog.configure(
-            _PROCESSORS, structlog.make_filtering_bound_logger(_least), logger_factory=partial(Sink, _write)
+            _PROCESSORS, structlog.make_filtering_bound_logger(_least), logger_factory=partial(LineLogger, _write)
         )
     adopt_structlog(_write)
     adopt_root_logger(_write, _least)
@@ -220,7 +220,7 @@ class _Logger:
     """A logger of the service. From `configure` on, the application's configuration of structlog does not apply."""
 
     def __init__(self, name: str) -> None:
-        self._sink = Sink(_write, name)
+        self._sink = LineLogger(_write, name)
 
     def __getattr__(self, method: str) -> Any:
         if _lines is None:

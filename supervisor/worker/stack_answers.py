@@ -32,7 +32,7 @@ log = get_logger("worker")
 def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
     # Other systems than Linux would give the signal to any thread, and cut a handler's system call short.
-    dumps = has_proc() and patch.on and not this_process.handles(DUMP_SIGNAL)
+    dumps = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)
     if dumps:
         faulthandler.register(DUMP_SIGNAL, sock.fileno())
     arguments = (sock, running, asyncio.get_running_loop(), dumps)

@@ -24,7 +24,7 @@ _CENSUS_LASTS_S: Final = 0.05
 logger = log.get_logger("worker")
 
 
-class Run(Protocol):
+class SoughtRun(Protocol):
     """What this module needs of a run."""
 
     job: Any
@@ -40,7 +40,7 @@ class Run(Protocol):
 _census: Census | None = None
 
 
-def stacks_of(run: Run, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
+def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
     """Where *run* is. What is read of threads is not older than *since* (monotonic)."""
     global _census
     if not patch.on:
@@ -72,7 +72,7 @@ def stacks_of(run: Run, loop: asyncio.AbstractEventLoop | None, *, since: float)
     return gathered(found)
 
 
-def last_stack(run: Run) -> str:
+def last_stack(run: SoughtRun) -> str:
     """Where *run* is, for its error. It never raises: the run must stop, whatever its objects do when they are read."""
     try:
         loop = asyncio._get_running_loop()
@@ -83,7 +83,7 @@ def last_stack(run: Run) -> str:
         return ""
 
 
-def _works_for(thread: Thread, run: Run, awaited: set[int]) -> bool:
+def _works_for(thread: Thread, run: SoughtRun, awaited: set[int]) -> bool:
     branch = running.get(thread.ident)
     of_job = branch is not None and branch.tree.job_id == run.job.id
     return of_job or thread.owner == id(run) or thread.work in awaited or thread.ident in awaited

@@ -23,7 +23,14 @@ FORMS = ("bare", "job", "steps")
 @contextlib.contextmanager
 def silenced():
     """Variables with which ddtrace sends nothing. Its only addresses are sockets of this test, which must stay idle."""
-    senders = ("INSTRUMENTATION_TELEMETRY", "REMOTE_CONFIGURATION", "CRASHTRACKING", "TRACE_STATS_COMPUTATION")
+    senders = (
+        "INSTRUMENTATION_TELEMETRY",
+        "REMOTE_CONFIGURATION",
+        "CRASHTRACKING",
+        "CODE_ORIGIN_FOR_SPANS",
+        "SYMBOL_DATABASE_UPLOAD",
+        "TRACE_STATS_COMPUTATION",
+    )
     with (
         tempfile.TemporaryDirectory() as place,
         socket.create_server(f"{place}/agent", family=socket.AF_UNIX) as agent,

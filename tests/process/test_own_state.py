@@ -194,15 +194,18 @@ def test_a_fork_opens_its_own_connections(db: Database, service: Start, tmp_path
     code = f"""
         import multiprocessing, psycopg, sqlalchemy
         from django.conf import settings
-        from django.db import connection
+        from django.db import connection, connections
         from tests.support.handlers import record
 
         given = psycopg.conninfo.conninfo_to_dict({db.conninfo!r})
         engine = sqlalchemy.create_engine("postgresql+psycopg://", connect_args=dict(given))
         database = dict(ENGINE="django.db.backends.postgresql", NAME=given.pop("dbname"), OPTIONS=given)
-        settings.configure(DATABASES=dict(default=database))
+        pooled = database | dict(OPTIONS=given | dict(pool=dict(min_size=2, max_size=2, timeout=5)))
+        settings.configure(DATABASES=dict(default=database, pooled=pooled))
 
         def sessions():
+            connections["pooled"].ensure_connection()
+            assert (connections["pooled"].pool is None) == multiprocessing.current_process().daemon
             with engine.connect() as conn, connection.cursor() as cursor:
                 cursor.execute("select pg_backend_pid()")
                 return [cursor.fetchone()[0], conn.exec_driver_sql("select pg_backend_pid()").scalar()]

@@ -39,7 +39,7 @@ _LOOK_EVERY_S: Final = 0.05
 logger = log.get_logger("worker")
 
 
-class Run(Protocol):
+class StartingRun(Protocol):
     """What this module needs of a run."""
 
     programs: Programs | None
@@ -50,7 +50,7 @@ class Run(Protocol):
     @property
     def outcome(self) -> object: ...
     @property
-    def together(self) -> Sequence[Run] | None: ...
+    def together(self) -> Sequence[StartingRun] | None: ...
     def log_fields(self) -> dict[str, Any]: ...
 
 
@@ -96,7 +96,7 @@ class Programs:
         """The pids of those that were told to end."""
         self._endings: list[Future[None]] = []
 
-    def end(self, run: Run) -> None:
+    def end(self, run: StartingRun) -> None:
         """Begin to end those that run now. The handler may start further ones, to clean up."""
         mark = self.marks[-1]
         self.marks.append(self._new_mark())
@@ -119,7 +119,7 @@ class Programs:
                 if session in pids or (session != os.getsid(0) and compatibility.keeps("detached_program", kind)):
                     _marks.way.take(_marks.none, pid)
 
-    async def gone(self, run: Run) -> None:
+    async def gone(self, run: StartingRun) -> None:
         """End the rest, because the handler has returned. Returns when all have ended."""
         self.end(run)
         await asyncio.gather(*map(asyncio.wrap_future, self._endings))
@@ -127,9 +127,9 @@ class Programs:
             program_marks.kill(range(mark, mark + 1))
 
 
-def _running() -> Run | None:
+def _running() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
-    run = cast("Run | None", log.owner())
+    run = cast("StartingRun | None", log.owner())
     return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None
 
 

@@ -48,7 +48,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         forks.ignore_signals()
         log.configure(settings.log_format, settings.log_level, adopt=False)
         log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
-        uncaught_errors.install()
         compatibility.expect(config.as_release)
         replay.use(config.settings.replay)
         metrics.setup(config.metrics_dir, f"w{config.number}")
@@ -64,6 +63,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
             raise RuntimeError("the fork server did not preload the worker's code")
         preload.adopt_handlers(board)
         log.adopt_logging()
+        uncaught_errors.install()
         failure = preload.failure
         if failure is not None:
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)

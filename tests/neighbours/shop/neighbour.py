@@ -67,10 +67,9 @@ def ddtrace():
     import ddtrace.trace
 
     ddtrace.tracer = ddtrace.trace.tracer
-    import ddtrace.auto
     from ddtrace.trace import tracer
 
-    ddtrace.patch(asyncio=True, futures=True, logging=True, psycopg=True, structlog=True)
+    ddtrace.patch(asyncio=True, futures=True, logging=True, psycopg=True, structlog=True, subprocess=True)
     return Neighbour(functools.partial(tracer.trace, "work"), lambda: tracer.current_trace_context() is not None)
 
 
