@@ -137,8 +137,8 @@ def test_a_block_that_has_counted_stops_the_job(stage):
 def upgrading(stage):
     """A supervisor of 0.2.0 runs beside this release."""
     stage.conn.execute(
-        "insert into supervisor.parent (id, name, host, pid, version, state, expires_at) "
-        "values (2, 'old', 'old', 2, '0.2.0', 'running', now() + '1 hour')"
+        "insert into supervisor.parent (id, name, host, pid, version, state, expires_at, detail) "
+        "values (2, 'old', 'old', 2, '0+source', 'running', now() + '1 hour', jsonb_build_object('workers', 1))"
     )
 
 

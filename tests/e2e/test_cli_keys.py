@@ -60,6 +60,9 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
         "values (%s, 'a', 1, 1, 'step', 'done', %s::json)",
         [cancelled.id, encryption.seal("1")],
     )
+    db.execute("update supervisor.step set identity = value")
+    db.execute("insert into supervisor.past_step select *, now(), null, null, false from supervisor.step")
+    db.execute("update supervisor.message set starts = %s::jsonb", [encryption.seal("{}")])
     db.execute("insert into supervisor.run_log values (1, 9, now() + '1 day', 0, 1, 'w', %s)", [encryption.seal("[]")])
     db.execute(
         "insert into supervisor.stream_event (job_id, seq, part, stream, what, value) "

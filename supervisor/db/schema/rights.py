@@ -331,6 +331,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "leave_to_later": _WORKER,
     "begun_by_0_2": _WORKER,
     "done_kind": _WORKER,
+    "journal_release": _WORKER,
     "note_release": _WORKER,
     "beyond_0_3": ("worker", "operator", "reader"),
     "await_steps": _WORKER,

@@ -24,7 +24,6 @@ from contextlib import nullcontext
 from types import FrameType, TracebackType
 from typing import Any, Final
 
-from supervisor import compatibility
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
 from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.calls.caller import StepCaller
@@ -179,7 +178,7 @@ class TransactionBlock(Unwatched):
         return isinstance(error, AlreadyCommitted)
 
     def _refuse_change(self, name: str) -> None:
-        if self._steps.conductor.journal.begun_by_0_2 or compatibility.keeps("skipped_block", self._steps.run.job.kind):
+        if self._steps.conductor.journal.keeps("skipped_block"):
             return
         if name == JUMP:
             reason = (

@@ -125,7 +125,8 @@ class Journal:
         if entry is not None and entry.item is not None and call.item is not None:
             return entry.open and self._take_item(call, entry)
         if self._numbered is not None and entry is None and self._numbered.count(call):
-            numbered = self._numbered.claim(call, as_then=self.begun_by_0_2)
+            # Runs of one agent side by side could get each other's conversations.
+            numbered = self._numbered.claim(call, as_then=self.begun_by_0_2 and not call.in_series)
             return numbered is not None and self._give(call, numbered)
         if entry is None or not entry.open:
             return False

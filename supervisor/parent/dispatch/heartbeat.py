@@ -120,6 +120,7 @@ class Heartbeat:
                         "listening": self._health.listening,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
+                        "journal": "0.4",  # the form of steps that its workers read (`journal_release` in SQL)
                         "keys": ring.ids if (ring := keyring()) else (),
                     }
                 ),

@@ -12,13 +12,21 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
+-- journal_release: the release whose form of steps the workers of a supervisor read. Internal.
+--
+-- One that runs from a checkout does not know its version. So what it reports decides: 0.3.0 was the first with its keys.
+create or replace function {schema}.journal_release(p_version text, p_detail jsonb) returns text
+language sql immutable as $fn$
+    select coalesce(p_detail ->> 'journal', case when p_detail ? 'keys' then '0.3' when p_detail <> '{}' then '0.2' end, left(p_version, 3))
+$fn$;
+
 -- note_release: remember until when supervisors of release 0.2.0 may run, because their rows go with them. Internal.
 --
 -- Rights   those of its owner.
 create or replace function {schema}.note_release() returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where p.version like '0.2.%');
+    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2');
 begin
     if v_until is not null then
         update {schema}.past_release r set until = v_until

@@ -13,7 +13,8 @@ begin
                array[format('release %s.0 cannot go on with this job, which %s. It waits for a service of a later release', p_release, p_why)],
                array[null], array[null::float8], '{1}', '{300}', 0, null) as settled
      -- The caller may have lost the job to a newer worker already.
-     where j.id = p_id and not exists (select from {schema}.parent p where p.id = s.parent and p.version not like p_release || '.%');
+     where j.id = p_id
+       and not exists (select from {schema}.parent p where p.id = s.parent and {schema}.journal_release(p.version, p.detail) <> p_release);
 end
 $fn$;
 
@@ -92,7 +93,7 @@ begin
      where j.id = p_id and not j.headers ? {round_header};
     if v_known is not false
        or not (exists (select from {schema}.past_release r where r.release = '0.2' and r.until > v_since)
-               or exists (select from {schema}.parent p where p.version like '0.2.%' and p.expires_at > v_since)) then
+               or exists (select from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2' and p.expires_at > v_since)) then
         return v_known is true;
     end if;
     update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
