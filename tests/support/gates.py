@@ -22,6 +22,7 @@ class Looked(NamedTuple):
     expired: list[list[str]] | None
     needs: dict[str, int | None] | None = None
     overdue: list[list[str]] | None = None
+    unreceived: list[list[object]] | None = None
 
 
 def gated(
