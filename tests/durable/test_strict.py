@@ -166,6 +166,27 @@ def test_a_time_limit_hits_the_same_call_however_fast_the_code_is(stage, replay)
     assert stage.play(work).result == stage.effects == [str(DAY)]
 
 
+def test_a_time_limit_ends_a_step_of_a_thread_between_its_tries(stage, replay):
+    flaky = stage.failing(1)
+
+    def work(job: Job):
+        with suppress(TimeoutError), job.timeout(60):
+            job.step("ship", flaky, "ship", attempts=2, backoff=lambda tries: 3600)
+        job.sleep("later", DAY)
+
+    assert stage.start(work).go(120).finish().done() == ["ship failed"]
+
+
+def test_a_wait_for_a_condition_can_be_interrupted(stage, replay):
+    async def work(job: Job):
+        with suppress(TimeoutError):
+            async with job.timeout(DAY):
+                await job.receive_until("vote", len)
+        return await job.step("decide", stage.do, "no votes")
+
+    assert stage.play(work).result == "no votes"
+
+
 def test_an_outer_limit_passes_through_an_inner_one(stage, replay):
     async def work(job: Job):
         with suppress(TimeoutError):

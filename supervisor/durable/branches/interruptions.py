@@ -3,8 +3,8 @@
 Both are events with a place in the journal. From then on, the first call of the branch that can be ended is ended. Code
 between the calls is never interrupted, so the same call is hit in each run, however fast the branch is.
 
-    a wait, or a step that has not begun     is ended
-    a step that runs in a task               is cancelled. If its function returns all the same, the next call is ended
+    a wait, or a step before one of its tries   is ended
+    a step that runs in a task                  is cancelled. If it returns all the same, the next call is ended
     a step that runs in a thread, or whose outcome has its place     is delivered, and the next call is ended
 
 Always true: each interruption ends one call at most. Use all this on the event loop.
@@ -103,4 +103,5 @@ def _can_end(call: Call, interruption: Interruption) -> bool:
         return False
     if call.waits or call.step is None:
         return True
-    return interruption.branch.task is not None and not call.step.seen
+    awaits_try = call.step.state == "begun" and call.future is not None and not call.future.done()
+    return not call.step.seen and (awaits_try or interruption.branch.task is not None)

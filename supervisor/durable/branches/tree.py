@@ -175,6 +175,8 @@ class Tree:
     """Grows whenever a branch begins, goes on or ends."""
     strayed = True
     """Whether any branch may have awaited something unknown to the journal."""
+    has_branched = False
+    """Whether the application has started a branch. Unlike `alone`, this does not depend on how fast that is."""
     cancels = 0
     """How many of its tasks were cancelled."""
     over = False
@@ -212,6 +214,7 @@ class Tree:
         branch = self.branch_class(self, parent, lineage, own=own)
         branch.label, branch.ordinal = label, ordinal
         self.others[branch] = None
+        self.has_branched = self.has_branched or own
         branch.began_at = self.moves = self.moves + 1
         return branch
 

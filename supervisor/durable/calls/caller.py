@@ -319,7 +319,7 @@ class StepCaller:
         try:
             return (yield from procedure)
         except asyncio.CancelledError:
-            self._cancelled(call)
+            self._cancelled(receiver.call or call)
             raise
         except Exception as error:
             if call in self.conductor.running:  # it is not the step's own error, and the run must not wait for that

@@ -43,7 +43,8 @@ class Chance(StepCaller):
         """The time of the outcome that a handler without branches has just got, unless *call* needs one of its own."""
         conductor = self.conductor
         step, conductor.latest = conductor.latest, None
-        if step is None or step.kind == "branch" or call.item is not None or not self._tree.alone:
+        alone = self._tree.alone and not self._tree.has_branched
+        if step is None or step.kind == "branch" or call.item is not None or not alone:
             return None
         journal, at = conductor.journal, (step.identity or {}).get("at")
         if at is None or journal.entry_of(call) is not None:
