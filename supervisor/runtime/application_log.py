@@ -21,6 +21,8 @@ import structlog
 Write = Callable[[dict[str, Any]], None]
 
 _NOT_EXTRA: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+_NOT_CHOSEN: Final = logging.WARNING - 1
+"""It acts as the default level of the root logger, but shows whether the application has set that itself."""
 _PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
 _LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
 _LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
@@ -58,8 +60,8 @@ def adopt_root_logger(write: Write, least: int) -> None:
     for handler in [one for one in root.handlers if _is_terminal(getattr(one, "stream", None))]:
         root.removeHandler(handler)
         ours.terminals.append(handler)
-    # An application that has set up no output and no level has left the level to us.
-    if root.level == ours.level and not ours.terminals and not any(map(_has_output, root.handlers)):
+    untouched = root.level == ours.level and not ours.terminals and not any(map(_has_output, root.handlers))
+    if untouched or root.level == _NOT_CHOSEN:
         root.setLevel(least)
     ours.setLevel(least)
     others = [one for one in root.handlers if one is not ours]
@@ -68,9 +70,11 @@ def adopt_root_logger(write: Write, least: int) -> None:
 
 
 def leave_root_logger() -> None:
-    """Give the root logger its own handlers back, so that `logging.basicConfig` works as in a plain program."""
+    """Call this before the application is imported, so that `logging.basicConfig` works as in a plain program."""
     root = logging.getLogger()
     root.handlers[:] = [own for one in root.handlers for own in (one.terminals if isinstance(one, _Records) else [one])]
+    if root.level == logging.WARNING and not root.handlers:
+        root.setLevel(_NOT_CHOSEN)
 
 
 class _Records(logging.Handler):

@@ -40,6 +40,7 @@ from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.patches import directory
 from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
@@ -51,7 +52,6 @@ from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.job_services import Offers
 from supervisor.worker.leftovers import context
-from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run, RunKey
@@ -118,7 +118,6 @@ class Executor:
         needs: KnownNeeds,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
-        self._directory = Directory()
         self._board = board
         self._counts = counts
         self._handlers = handlers
@@ -150,8 +149,7 @@ class Executor:
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
-        """Let each later job begin with the context variables and the directory of the caller."""
-        self._directory = Directory()
+        """Let each later job begin with the context variables of the caller."""
         self._clean_context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
 
@@ -200,8 +198,6 @@ class Executor:
         """Do the regular work. Called every quarter of a second."""
         self._release_stuck()
         self._capacity.tick()
-        if self.running:
-            self._directory.check(self.running.values())
         self._calls.tick(len(self.running))
 
     def _release_stuck(self) -> None:
@@ -494,6 +490,8 @@ class Executor:
             )
 
     def _returned(self, run: Run) -> None:
+        if directory.moved_by:
+            directory.run_ended(run)
         if run.programs is not None:
             if all(one.stop_reason is not None for one in run.together or (run,)):
                 self._end_programs(run, run.programs)
@@ -508,8 +506,6 @@ class Executor:
         self._capacity.ended(took_s, run.ended)
         if not self.running:
             self._all_ended.set()
-        if not self.running:
-            self._directory.check([run], go_back=True)
         self._sink.returned(run)
         self.fill()
 

@@ -7,13 +7,21 @@ import pytest
 from tests.neighbours.comparison import ORDERS, compare
 from tests.support import once
 from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run, wheel
+from tests.support.sizes import FULL
 
 NEIGHBOURS = ("sentry", "opentelemetry", "ddtrace", "gevent", "coverage", "anyio", "loguru", "structlog", "eager")
 LIBRARIES = (
     *("anyio", "coverage", "ddtrace==4.16.1", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
     *("opentelemetry-instrumentation-asyncio", "opentelemetry-instrumentation-threading"),
 )
-CASES = [case for case in itertools.product(("3.11", "3.14"), NEIGHBOURS) if case != ("3.11", "eager")]
+FILES = ("source", "pyc")
+CASES = [
+    (version, neighbour, order, files)
+    for number, (neighbour, version, order) in enumerate(itertools.product(NEIGHBOURS, ("3.11", "3.14"), ORDERS))
+    for files in (FILES if FULL else [FILES[number % 2]])
+    if (version, neighbour) != ("3.11", "eager")
+]
+"""Each order gets source on one Python and .pyc files on the other. With TEST_FULL it gets both on both."""
 
 
 def installed(version):
@@ -25,8 +33,6 @@ def installed(version):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("files", ["source", "pyc"])
-@pytest.mark.parametrize("order", ORDERS)
-@pytest.mark.parametrize(("version", "neighbour"), CASES)
+@pytest.mark.parametrize(("version", "neighbour", "order", "files"), CASES)
 def test_the_effects_are_those_of_plain_python(db, tmp_path, version, neighbour, order, files):
     compare(db, tmp_path, neighbour, order, python=installed(version), compiled=files == "pyc")

@@ -6,10 +6,12 @@ import signal
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.process.test_own_state import application
-from tests.process.test_programs import runs, until
+from tests.process.test_own_state import application, run
+from tests.process.test_programs import cancel, runs, started, until
 from tests.support import proc
 from tests.support.jobs import enqueue, job
+from tests.support.leaving_handlers import MODULES
+from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
 LOOK = """
@@ -213,3 +215,23 @@ def test_gevent_may_patch_in_the_views_of_django(look, tmp_path):
             return sys.modules["urls"].monkey.is_module_patched("socket")
     """)
     assert seen is False
+
+
+def test_the_directory_comes_back_in_a_worker_that_is_never_idle(db, service, tmp_path):
+    one = service(handlers=MODULES, processes=1)
+    [long] = enqueue(db, "l.program", {"way": "run"})
+    started(one, long)
+    assert run(db, "l.directory", go_to=str(tmp_path)) == [str(tmp_path)]
+    assert run(db, "l.directory") == [str(ROOT)]
+    cancel(db, long)
+
+
+@pytest.mark.parametrize(("level", "expected"), [(None, "INFO"), ("WARNING", "WARNING")])
+def test_the_level_of_the_service_applies_unless_the_application_sets_one(look, level, expected):
+    _, seen = look(f"""
+        import logging
+
+        logging.basicConfig(level={level!r})
+        look = lambda: logging.getLevelName(logging.root.level)
+    """)
+    assert seen == expected
