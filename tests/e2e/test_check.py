@@ -316,3 +316,19 @@ def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
     shop.write("")
     assert "migrate" in shop.check(code=exit_codes.CONFIG).err
     assert shop.found("--if-migrated", code=0)["jobs"] == 0
+
+
+def test_it_says_which_handlers_and_jobs_would_not_do_as_strict(db, shop):
+    shop.write(
+        "import asyncio\nfrom supervisor import Job, handler\n"
+        "@handler('tasks')\nasync def tasks(job: Job): await asyncio.gather(job.wait_for('go'))\n"
+        "@handler('spawns')\nasync def spawns(job: Job): await job.spawn('one', job.wait_for, 'go')\n"
+    )
+    for kind in ("tasks", "spawns"):
+        enqueue(db.connect(), kind)
+    shop.until_all_wait(2)
+    assert shop.found(code=0)["findings"] == []
+    of_job, of_handler = found = shop.found("--strict")["findings"]
+    assert [(one["kind"], one["check"]) for one in found] == [("tasks", "step"), ("tasks", "strict")]
+    assert "job.spawn" in of_job["detail"]
+    assert "shop.py:4: gather" in of_handler["detail"]
