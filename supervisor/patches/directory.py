@@ -1,71 +1,79 @@
-"""Names a job that changes the working directory, which all jobs of a worker share, and changes it back afterwards.
+"""Tells which job has changed the working directory, so that the worker goes back when that job has ended.
 
-Changes: It adds an audit hook. That slows each audited call, such as `id`, and so code like `copy.deepcopy`.
+Changes: It wraps `os.chdir` and `os.fchdir`.
 
-For: Every worker.
+For: A worker in which the directory has changed before.
 
-Why: Nothing else tells which of the running jobs has called `os.chdir`.
+Why: A look at the directory shows neither who has changed it, nor that a second job has chosen the same one.
 
-Without it: All later jobs of the worker run in the new directory.
-
-Always true: when no run that has changed the directory is left, the worker is where it was before the first of them.
+Without it: As after the first change, the worker goes back when all jobs that ran at that time have ended. A later job
+that has chosen the same directory is then moved too.
 """
 
-import contextlib
 import os
-import sys
 import threading
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Collection
+from typing import Any
 
 from supervisor.patches import Patch
-from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.log import LogThrottle, get_logger, owner
 
 patch = Patch(__name__)
 log = get_logger("worker")
 
-moved_by: Final[set[object]] = set()
-"""The runs that have changed the directory and have not ended."""
-_home = os.curdir
-_turn: Final = threading.RLock()
-_repeats: Final = LogThrottle(60.0)
+
+class Directory:
+    """The directory of a worker, which all its jobs share."""
+
+    def __init__(self) -> None:
+        self._home = self._seen = _current()
+        self._needing: set[object] = set()
+        self._pid = os.getpid()
+        self._turn = threading.RLock()
+        self._repeats = LogThrottle(60.0)
+
+    def run_ended(self, ended: Any, running: Collection[Any]) -> None:
+        """Go back, unless one of the runs in *running* may need the new directory. Call it before another starts."""
+        if not self._needing and _current() == self._seen == self._home:
+            return
+        with self._turn:
+            if _current() not in (self._seen, self._home):
+                self._changed([ended, *running])
+                if patch.apply():
+                    patch.wrap(os, "chdir", self._change)
+                    patch.wrap(os, "fchdir", self._change)
+                    os.supports_fd.add(os.chdir)
+            self._needing.intersection_update(running)
+            if not self._needing:
+                try:
+                    os.chdir(self._home)
+                    self._seen = self._home
+                except OSError as error:
+                    self._repeats.tell(log.error, "directory.not_restored", reason=repr(error))
+
+    def _change(self, change: Callable[..., None], /, *arguments: Any, **options: Any) -> None:
+        if (run := owner()) is None or os.getpid() != self._pid:
+            return change(*arguments, **options)
+        with self._turn:
+            change(*arguments, **options)
+            return self._changed([run])
+
+    def _changed(self, runs: list[Any]) -> None:
+        self._seen = _current()
+        self._needing.update(runs)
+        self._repeats.tell(
+            log.warning,
+            "job.changed_directory",
+            **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),
+            directory=self._seen,
+            reason="all jobs of a worker have one working directory, so this moves the others too",
+            did="changes it back when the named jobs have ended",
+            remedy="use absolute paths, and start programs with cwd=",
+        )
 
 
-def watch(running: Callable[[], object]) -> None:
-    """Note changes from now on. *running* returns the run of the calling task or thread, if it has one."""
-
-    def audited(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "os.chdir" and (run := running()) is not None:
-            _before_change(run, arguments[0])
-
-    if patch.apply():
-        sys.addaudithook(audited)
-
-
-def _before_change(run: Any, directory: object) -> None:
-    global _home
-    with _turn:
-        if not moved_by:
-            with contextlib.suppress(OSError):  # it was removed; the job's own call must not fail for that
-                _home = os.getcwd()
-        moved_by.add(run)
-    _repeats.tell(
-        log.warning,
-        "job.changed_directory",
-        **run.log_fields(),
-        directory=directory,
-        reason="all jobs of a worker have one working directory, so this moves the others too",
-        did="changes it back when this job has ended",
-        remedy="use absolute paths, and start programs with cwd=",
-    )
-
-
-def run_ended(run: Any) -> None:
-    """Go back, if *run* was the last one that needed another directory."""
-    with _turn:
-        if moved_by == {run}:
-            try:
-                os.chdir(_home)
-            except OSError as error:
-                log.error("directory.not_restored", **run.log_fields(), reason=repr(error))
-        moved_by.discard(run)
+def _current() -> str:
+    try:
+        return os.getcwd()
+    except OSError as error:  # it was removed meanwhile
+        return f"unknown ({error.strerror})"

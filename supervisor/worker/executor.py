@@ -40,7 +40,7 @@ from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
-from supervisor.patches import directory
+from supervisor.patches.directory import Directory
 from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
@@ -118,6 +118,7 @@ class Executor:
         needs: KnownNeeds,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
+        self._directory = Directory()
         self._board = board
         self._counts = counts
         self._handlers = handlers
@@ -149,7 +150,8 @@ class Executor:
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
-        """Let each later job begin with the context variables of the caller."""
+        """Let each later job begin with the context variables and the directory of the caller."""
+        self._directory = Directory()
         self._clean_context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
 
@@ -490,8 +492,6 @@ class Executor:
             )
 
     def _returned(self, run: Run) -> None:
-        if directory.moved_by:
-            directory.run_ended(run)
         if run.programs is not None:
             if all(one.stop_reason is not None for one in run.together or (run,)):
                 self._end_programs(run, run.programs)
@@ -506,6 +506,7 @@ class Executor:
         self._capacity.ended(took_s, run.ended)
         if not self.running:
             self._all_ended.set()
+        self._directory.run_ended(run, self.running.values())
         self._sink.returned(run)
         self.fill()
 

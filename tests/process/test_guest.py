@@ -222,8 +222,13 @@ def test_the_directory_comes_back_in_a_worker_that_is_never_idle(db, service, tm
     [long] = enqueue(db, "l.program", {"way": "run"})
     started(one, long)
     assert run(db, "l.directory", go_to=str(tmp_path)) == [str(tmp_path)]
-    assert run(db, "l.directory") == [str(ROOT)]
+    [later] = enqueue(db, "l.program", {"way": "run"})
+    started(one, later)
     cancel(db, long)
+    assert run(db, "l.directory") == [str(ROOT)]
+    assert run(db, "l.directory", go_to=str(tmp_path)) == [str(tmp_path)]
+    assert run(db, "l.directory") == [str(ROOT)], "from the second change on, it waits for no other job"
+    cancel(db, later)
 
 
 @pytest.mark.parametrize(("level", "expected"), [(None, "INFO"), ("WARNING", "WARNING")])

@@ -64,7 +64,7 @@ class _Marks(starts.Marks):
         self._runs = itertools.count()
 
     def was_ended(self, pid: int) -> bool:
-        run = running()
+        run = _running()
         return run is not None and run.programs is not None and pid in run.programs.ended and not run.finished
 
     def for_run(self) -> int:
@@ -74,7 +74,7 @@ class _Marks(starts.Marks):
         stays = outlived.get()
         if stays == "worker":
             return self.none
-        run = running()
+        run = _running()
         if stays or run is None or self.in_fork or starts.for_all_jobs():
             return self.own
         with self._noting:
@@ -127,7 +127,7 @@ class Programs:
             program_marks.kill(range(mark, mark + 1))
 
 
-def running() -> StartingRun | None:
+def _running() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("StartingRun | None", log.owner())
     return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None

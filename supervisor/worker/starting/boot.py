@@ -21,7 +21,7 @@ import uvloop
 from supervisor import compatibility, metrics
 from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
-from supervisor.patches import directory, exit_functions, uncaught_errors
+from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import handles, resident_bytes
@@ -64,7 +64,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         preload.adopt_handlers(board)
         log.adopt_logging()
         uncaught_errors.install()
-        directory.watch(lambda: None if forks.inside else programs.running())
         failure = preload.failure
         if failure is not None:
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
