@@ -169,6 +169,15 @@ class Metrics:
             "waited for a lock. The last two are tried again.",
             "outcome",
         )
+        self.upkeep_late = gauge(
+            "upkeep_late_seconds",
+            "How long this supervisor has worked or failed at a chore without catching up. The chore gates admits "
+            "waiting jobs, and each other one removes a kind of old rows.",
+            "chore",
+        )
+        self.set_aside = counter(
+            "upkeep_set_aside_total", "Times that upkeep has failed on one job or key, and has gone on without it."
+        )
         self.errors = counter("errors_total", "Errors of the supervisor itself, by where they occurred.", "where")
         self.log_lines_dropped = counter(
             "log_lines_dropped_total", "Log lines dropped because their reader was too slow."

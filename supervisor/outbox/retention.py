@@ -2,12 +2,13 @@
 
 Always true: one process does this at a time (db/schema/functions/120_inbox.sql). The others try again a minute later.
 
-Elsewhere: retention of jobs (parent/maintenance/sweeper.py).
+Elsewhere: retention of jobs (parent/maintenance/retention.py).
 """
 
 import asyncio
 from typing import Final, Literal
 
+from supervisor.db.chores import Chore
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
@@ -21,25 +22,25 @@ _SHORT_PAUSE_S: Final = 1.0
 
 
 async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]) -> None:
-    """Delete rows that are older than their retention time, a thousand at once. This runs until it is cancelled."""
+    """Delete rows that are older than their retention time, in pieces. This runs until it is cancelled."""
     log, repeats = get_logger(who), LogThrottle(every_s=_PAUSE_S)
+    chore = Chore("events", link, _MOST_AT_ONCE)
     while True:
         pause = _PAUSE_S
         try:
-            gone = await link.call(
-                lambda conn: relay_sql.tidy(
+            gone = await chore.piece(
+                lambda conn, size: relay_sql.tidy(
                     conn,
                     settings.schema_,
                     keep_sent_s=settings.keep_sent_days * _DAY_S,
                     keep_inbox_s=settings.keep_inbox_days * _DAY_S,
                     keep_parked_s=settings.keep_dead_days * _DAY_S,
-                    limit=_MOST_AT_ONCE,
+                    limit=size,
                 )
             )
-            if gone >= _MOST_AT_ONCE:
-                pause = _SHORT_PAUSE_S
+            chore.did(gone, more=gone >= chore.size)
         except (DatabaseUnavailable, DatabaseError) as error:
             repeats.tell(log.warning, f"{who}.not_tidied", reason=first_line(error), did="trying again")
             if isinstance(error, DatabaseUnavailable):
                 pause = _SHORT_PAUSE_S  # an idle consumer is not ready until a call on this link succeeds
-        await asyncio.sleep(pause)
+        await asyncio.sleep(chore.rest_s if chore.goes_on else pause)

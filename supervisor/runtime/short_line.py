@@ -25,6 +25,7 @@ ROUTINE: Final = frozenset({
     "dashboard.started", "dashboard.stopped", "relay.started", "consume.started",
     "embedded_postgres.started", "embedded_postgres.joined", "embedded_postgres.left_running",
     "embedded_postgres.stopped", "embedded_postgres.programs_copied",
+    "history.compacted",
     "history.busy", "history.dropped", "rebuild.begun", "rebuild.done", "rebuild.cleared", "rebuild.gave_way",
     "sweep.repaired", "jobs.given_back",
 })  # fmt: skip

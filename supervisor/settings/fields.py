@@ -33,6 +33,7 @@ from supervisor.settings.values import (
     parse_queues,
     parse_topics,
     read_names,
+    read_retention,
     runtime_dir,
 )
 
@@ -46,6 +47,8 @@ Patience = Annotated[float, Field(ge=0.1, le=24 * 86400, allow_inf_nan=False)]  
 LeaseSetting = Annotated[float, Field(ge=0.1, le=366 * 86400, allow_inf_nan=False)]
 SecondsOrZero = Annotated[float, Field(ge=0, le=366 * 86400, allow_inf_nan=False)]
 RetryDelay = Annotated[float, Field(ge=0, le=30 * 86400, allow_inf_nan=False)]
+SecondsKept = Annotated[float, Field(ge=0, le=36500 * 86400)]
+RetentionRules = Annotated[tuple[tuple[str, SecondsKept], ...], NoDecode, BeforeValidator(read_retention)]
 Queues = Annotated[
     tuple[QueueWeight, ...], NoDecode, BeforeValidator(lambda v: parse_queues(v) if isinstance(v, str) else v)
 ]
@@ -270,6 +273,18 @@ class Fields(BaseSettings):
         says="as `SUPERVISOR_KEEP_DEAD_DAYS`",
         ge=1,
         le=36500,
+    )
+    keep_history_by: RetentionRules = _setting(
+        "Shorter or longer times for the finished jobs of some kinds and queues: `kind:ping=1h,queue:billing=365d`. "
+        "A kind goes before a queue. A job may stay a quarter of its time longer, or ten minutes; one with the longest "
+        "time a day.",
+        (),
+        says="none",
+    )
+    keep_dead_by: RetentionRules = _setting(
+        "Shorter or longer times for dead and cancelled jobs, in the form of `SUPERVISOR_KEEP_HISTORY_BY`.",
+        (),
+        says="none",
     )
     keep_log_days: int = _setting(
         "How many days the database keeps what handlers log. `0` stores nothing. See "

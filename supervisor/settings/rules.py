@@ -243,6 +243,15 @@ class Settings(Fields):
         return self.keep_dead_days if self.keep_cancelled_days is None else self.keep_cancelled_days
 
     @property
+    def kept_s(self) -> dict[str, dict[str, float]]:
+        """How many seconds done, dead and cancelled jobs are kept, by `kind:NAME`, `queue:NAME` and `*` for others."""
+        return {
+            "done": {"*": self.keep_history_days * 86400.0, **dict(self.keep_history_by)},
+            "dead": {"*": self.keep_dead_days * 86400.0, **dict(self.keep_dead_by)},
+            "cancelled": {"*": self.kept_cancelled_days * 86400.0, **dict(self.keep_dead_by)},
+        }
+
+    @property
     def most_slots(self) -> int:
         """The most slots that a worker can get while it runs."""
         return max(50, 2 * self.concurrency + self.most_prefetched)

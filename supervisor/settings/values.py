@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
+from supervisor.runtime.durations import sum_of
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings.quoting import parts
 
@@ -82,6 +83,29 @@ def parse_topics(text: str) -> tuple[tuple[str, str], ...]:
             raise ValueError(f"topic {topic!r} is named twice")
         found.append((topic, kind))
     return tuple(found)
+
+
+def read_retention(value: object) -> object:
+    """The jobs and their seconds in `kind:ping=1h,queue:billing=365d`."""
+    if not isinstance(value, str):
+        return value
+    found: dict[str, float] = {}
+    for part in filter(None, parts(value, "=")):
+        jobs, _, time = (word.strip() for word in part.rpartition("="))
+        by, _, name = (word.strip() for word in jobs.partition(":"))
+        if by not in ("kind", "queue"):
+            raise ValueError(f"{part!r} is no rule: write kind:NAME=TIME or queue:NAME=TIME, as in kind:ping=1h")
+        try:
+            check_name(by, name)
+        except InvalidJob as refused:
+            raise ValueError(f"in {part!r} the {by} {refused.reason}") from None
+        seconds = 0.0 if time == "0" else sum_of(time)
+        if seconds is None or not 0 <= seconds <= 36500 * 86400:
+            raise ValueError(f"in {part!r} the time needs a unit, as in 30m, 12h or 90d, and may be up to 36500d")
+        if f"{by}:{name}" in found:
+            raise ValueError(f"{by} {name!r} is named twice")
+        found[f"{by}:{name}"] = seconds
+    return tuple(found.items())
 
 
 def read_port(value: object) -> object:

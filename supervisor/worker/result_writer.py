@@ -491,6 +491,6 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
 
 def keep_level(settings: Settings) -> int:
     """What the table `history` keeps of finished jobs: 0 nothing, 1 rows without payload, 2 complete rows."""
-    if settings.keep_history_days == 0:
+    if not any(settings.kept_s["done"].values()):
         return 0
     return 2 if settings.keep_payload else 1

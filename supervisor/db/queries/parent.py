@@ -1,6 +1,6 @@
 """The statements of a supervisor's parent, with one typed function for each.
 
-They are about lanes, sweeps, the parent's own row, retention, vacuums and counts.
+They are about lanes, sweeps, the parent's own row, gates, vacuums and counts.
 
 Elsewhere: sessions and settling (worker.py); when and how often each is sent (parent/maintenance, parent/reporting).
 """
@@ -15,6 +15,7 @@ from psycopg.errors import Diagnostic
 
 from supervisor.db.arrays import numbers, quoted, texts
 from supervisor.db.fetch import rows, value
+from supervisor.db.schema.constants import GATES, OTHER_NOTES
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark
@@ -297,39 +298,6 @@ async def version(conn: AsyncConnection, schema: str) -> Installed:
     return Installed(*found[0]) if found else Installed(None)
 
 
-async def make_partitions(conn: AsyncConnection, schema: str, *, days_ahead: int) -> int:
-    """Create the partitions of history for today and the days ahead. Return how many were created."""
-    return int(await value(conn, schema, "make_partitions", days_ahead=days_ahead))
-
-
-async def drop_partitions(conn: AsyncConnection, schema: str, *, keep_s: float) -> list[str]:
-    """Drop the oldest partition of history that ended more than *keep_s* seconds ago. Return its name, if any."""
-    found = await rows(conn, schema, "drop_partitions", keep_s=keep_s)
-    return [row[0] for row in found]
-
-
-async def prune(
-    conn: AsyncConnection,
-    schema: str,
-    *,
-    keep_history_s: float,
-    keep_dead_s: float,
-    keep_cancelled_s: float,
-    reach_s: float | None = None,
-    limit: int = 1000,
-) -> int:
-    """Remove one batch of rows that are too old from the helper tables. Return how many were removed.
-
-    If dead and cancelled jobs are kept for different times, *reach_s* says how far back to look for those of the
-    shorter time. None: all.
-    """
-    removed = await value(
-        conn, schema, "prune", keep_history_s=keep_history_s, keep_dead_s=keep_dead_s,
-        keep_cancelled_s=keep_cancelled_s, reach_s=reach_s, limit=limit,
-    )  # fmt: skip
-    return int(removed)
-
-
 class Passed(NamedTuple):
     """The result of one check of the gates.
 
@@ -359,6 +327,16 @@ async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: 
     """Handle at most *most* notes, from *since* (epoch seconds) on. Let jobs pass the gates that the notes name."""
     [passed] = await rows(conn, schema, "pass_gates", since=since, most=most)
     return Passed(*passed)
+
+
+async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
+    """Set aside what `pass_gates` does first. Return a name for it, or None if nothing is due."""
+    for gate, key in await rows(conn, schema, "set_note_aside", since=since):
+        [name] = (name for name, number in (GATES | OTHER_NOTES).items() if number == gate)
+        if name == "step":
+            return f"{'signal' if key.startswith('s:') else 'job'} {key[2:]}"
+        return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
+    return None
 
 
 async def now(conn: AsyncConnection, schema: str) -> float:

@@ -162,25 +162,18 @@ select looked, let_in, next_s, read_ms, expired, needs, overdue, nullif(current_
   from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
 
 
+-- set_note_aside: set aside what a check of the gates does first. See functions/046_notes.sql.
+--
+-- Params   since: as for pass_gates.
+select gate, key from {schema}.set_note_aside(to_timestamp(%(since)s::float8))
+
+
 -- try_tend: try to become the one supervisor that sweeps, until this transaction ends. Never waits.
 --
 -- Params   idle_ms: if the transaction is idle for so long (the process or its machine is stopped), the server closes
 --          the connection and frees the lock. Otherwise no supervisor could sweep or reap until the process goes on.
 select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor tend ' || {schema_literal}, 0))
   from set_config('idle_in_transaction_session_timeout', %(idle_ms)s::text, true)
-
-
--- make_partitions: create the partitions of history for the days ahead. See functions/090_history.sql.
-select {schema}.make_partitions(%(days_ahead)s)
-
-
--- drop_partitions: drop a partition of history that is too old. See functions/090_history.sql.
-select {schema}.drop_partitions(make_interval(secs => %(keep_s)s))
-
-
--- prune: remove one batch of rows that are too old from the helper tables. See functions/090_history.sql.
-select {schema}.prune(make_interval(secs => %(keep_history_s)s), make_interval(secs => %(keep_dead_s)s),
-                      make_interval(secs => %(keep_cancelled_s)s), make_interval(secs => %(reach_s)s), %(limit)s)
 
 
 -- version: read the schema's version, the digest of its functions, and the release that installed them.

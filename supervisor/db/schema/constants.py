@@ -38,6 +38,12 @@ OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
 """`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started or ended by now; a
 need must be checked; a job with a fair_key is due, and needs a place in its lane."""
 
+PRUNED: Final = (
+    "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
+    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions",
+)  # fmt: skip
+"""The chores of retention (functions/091_retention.sql)."""
+
 NEED_HEADER: Final = "supervisor-need:"
 """This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
 
@@ -108,6 +114,7 @@ PLACEHOLDERS: Final = {
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
     "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
+    "pruned": ", ".join(f"'{chore}'" for chore in PRUNED),
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
     **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},

@@ -9,7 +9,7 @@ A note says that a gate must be checked. Every supervisor looks. One of them wor
 later. When a run ends, it admits the next job by itself if it can, so most jobs with keys do not wait for this.
 
 Always true: a look that fails or is lost loses nothing. It is one statement, and a note is deleted together with its
-effect.
+effect. Looks are the pieces of a chore (db/chores.py), so neither a burst nor a note that fails stops the gates.
 
 Notes are read from the beginning as long as that is cheap. It is not if an old snapshot keeps dead notes. Then they are
 read from a little before the end of the last look, and from the beginning only for a bounded share of the time. So a
@@ -29,6 +29,7 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
+from supervisor.db.chores import Chore
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.metrics import bounded_label, metrics
@@ -44,7 +45,6 @@ _EACH_S: Final = 1.0
 _EACH_AT_REST_S: Final = 30.0
 _FOUND_S: Final = 0.05
 _LEAST_S: Final = 0.002
-_REST: Final = 4
 _LOOKBACK_S: Final = 2.0
 _CHEAP_MS: Final = 5.0
 _DUTY: Final = 50
@@ -59,7 +59,7 @@ class Gatekeeper:
     def __init__(
         self, link: Caller, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
     ) -> None:
-        self._link = link
+        self._chore = Chore("gates", link, _MOST)
         self._schema = settings.schema_
         self._periodic = periodic
         self._clock = clock
@@ -72,7 +72,6 @@ class Gatekeeper:
         self._since = 0.0
         self._next_full = 0.0
         self._wait_s = _EACH_S
-        self._took_s = 0.0
         self._at_rest_s = 0.0
 
     def heard(self, at: float) -> None:
@@ -83,27 +82,29 @@ class Gatekeeper:
     async def run(self) -> None:
         """Look until cancelled."""
         while True:
-            self._wait_s, self._took_s = _EACH_S * random.uniform(0.9, 1.1), 0.0
+            self._wait_s = _EACH_S * random.uniform(0.9, 1.1)
             self._at_rest_s = 0.0
             self._now.clear()
             await self._periodic.run(self._look, "gates")
-            # Pause for a share of the last look's time, so that looks never take all of the time.
-            idle = max(_LEAST_S, self._took_s / _REST)
-            await asyncio.sleep(idle)
-            await self._idle.wait(self._now, max(0.0, self._wait_s - idle), self._at_rest_s)
+            rest_s = self._chore.rest_s
+            await asyncio.sleep(rest_s)
+            if not self._chore.goes_on:
+                await self._idle.wait(self._now, max(0.0, self._wait_s - rest_s), self._at_rest_s)
 
     async def _look(self) -> None:
         began, clock = time.monotonic(), self._clock.now()
         full = began >= self._next_full
         since, self._since = self._since, max(self._since, clock - _LOOKBACK_S)
+        start = 0.0 if full else since
         try:
-            passed = await self._link.call(
-                lambda conn: parent_sql.pass_gates(conn, self._schema, since=0.0 if full else since, most=_MOST)
+            passed = await self._chore.piece(
+                lambda conn, size: parent_sql.pass_gates(conn, self._schema, since=start, most=size),
+                lambda conn: parent_sql.set_note_aside(conn, self._schema, since=start),
             )
         except BaseException:
             self._since = min(self._since, since)
             raise
-        self._took_s = time.monotonic() - began
+        self._chore.did(passed.looked, more=passed.looked >= self._chore.size)
         self.on_needs(passed.needs or {})
         if passed.let_in:
             self.on_admitted()
@@ -123,9 +124,9 @@ class Gatekeeper:
             self._since = min(self._since, since)
             self._wait_s = _FOUND_S
             return
-        if passed.looked >= _MOST:
+        if self._chore.goes_on:
             self._since = min(self._since, since)
-            self._wait_s = 0.0
+            self._idle.work()
             return
         if full:
             costly = passed.read_ms > _CHEAP_MS

@@ -1,6 +1,7 @@
 """The group that keeps the queue's tables right.
 
-    sweeper     jobs of lost workers, jobs out of sight, retention: one tick every SUPERVISOR_REAP_EVERY_S
+    sweeper     jobs of lost workers, jobs out of sight: one tick every SUPERVISOR_REAP_EVERY_S
+    retention   rows whose time is over
     gates       jobs that wait for other jobs or for their turn
     cron        jobs of schedules
     vacuum, reindex     tables and indexes that have grown
@@ -17,6 +18,7 @@ from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.maintenance.cron import CronRunner
 from supervisor.parent.maintenance.gates import Gatekeeper
 from supervisor.parent.maintenance.reindex import Reindexer
+from supervisor.parent.maintenance.retention import Retention
 from supervisor.parent.maintenance.sweeper import Sweeper
 from supervisor.parent.maintenance.vacuum import TIMEOUT_S, Vacuum
 from supervisor.parent.parts import Parts
@@ -45,8 +47,8 @@ class Maintenance:
             foreign=lambda: common.kinds.foreign,
             living=lambda: [session for worker in workers.fleet.living() for session in worker.sessions()],
             gone=common.lifeline.others_gone,
-            apart=periodic.run,
         )
+        self._retention = Retention(links, settings, periodic=periodic)
         self._gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
         self._cron = CronRunner(links, settings, periodic=periodic, idle=idle, kinds_stored=common.kinds.stored)
         self._vacuum = Vacuum(
@@ -71,6 +73,7 @@ class Maintenance:
         every_s = self._common.settings.reap_every_s
         start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._soon, self._until_tick))
         start("gates", self._gatekeeper.run)
+        start("retention", self._retention.run)
         start("cron", self._cron.run)
         start("vacuum", self._vacuum.run)
         start("rebuild", self._reindexer.run)

@@ -13,8 +13,6 @@ again. Then one supervisor goes on. It gets a transaction-level lock, which the 
     publish     raise a lane's mark if reading from it costs more than a millisecond. Lower it if so many jobs lie
                 behind it that one batch cannot move them, such as the jobs of a long import
 
-From time to time it also makes and drops partitions and prunes helper tables.
-
 Always true: only a lease that had expired at the check counts as lost, so a worker loses no lease if the machine is
 suspended between two steps. A supervisor never reaps its own living workers. A published mark is always a low-water
 mark that was computed before. If the lock, the connection or the process is lost in the middle, nothing else is,
@@ -36,12 +34,12 @@ Elsewhere: the statements (db/queries/parent.py); what workers do with marks (wo
 
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
-from supervisor.db.connections.link import DatabaseError, in_transaction
+from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries import queues as queues_sql
@@ -61,8 +59,6 @@ _SWEEP_S: Final = 2.0
 _LOOKBACK_S: Final = 1.0
 _DUTY: Final = 50
 _PUBLISH_MS: Final = 1.0
-_PRUNE_REACH_S: Final = 600.0
-_PARTITIONS_AHEAD: Final = 3
 _LIMIT: Final = 1000
 _LONGEST_FULL_GAP_S: Final = 60.0
 
@@ -106,10 +102,6 @@ class TickReport:
         return bool(self.reaped or self.moved or self.released or self.ended or self.suspects_due)
 
 
-async def _call(work: Callable[[], Awaitable[None]], _: str) -> None:
-    await work()
-
-
 class Sweeper:
     """Keeps the tables right for one supervisor, whose id is *parent*.
 
@@ -118,8 +110,6 @@ class Sweeper:
         foreign: Returns the kinds that its workers leave to other supervisors.
         living: Returns the sessions of its workers whose processes exist.
         gone: Returns supervisors that certainly have no process any more.
-        apart: Runs the retention of the history, under its own name. A service passes `Periodic.run` here, so that
-            reaping goes on if old partitions cannot be dropped.
     """
 
     def __init__(
@@ -132,9 +122,7 @@ class Sweeper:
         foreign: Callable[[], Sequence[str]] = tuple,
         living: Callable[[], Sequence[int]] = tuple,
         gone: Callable[[], Sequence[int]] = tuple,
-        apart: Callable[[Callable[[], Awaitable[None]], str], Awaitable[object]] = _call,
     ) -> None:
-        self._apart = apart
         self._link = link
         self._settings = settings
         self._parent = parent
@@ -146,8 +134,6 @@ class Sweeper:
         self._past: dict[Lane, deque[tuple[float, Mark]]] = {}
         self._next_discover = 0.0
         self._next_full = 0.0
-        self._next_partitions = 0.0
-        self._next_prune = self._next_whole_prune = 0.0
 
     async def tick(self) -> TickReport:
         """Do one round. Raises DatabaseUnavailable or DatabaseError; the next tick starts anew."""
@@ -174,8 +160,6 @@ class Sweeper:
             )
         if report.moved or report.released:
             log.info("sweep.repaired", moved=report.moved, released=report.released)
-        if report.tended:
-            await self._apart(self._retention, "retention")
         return report
 
     async def _tend(self, conn: Connection, looked_at: datetime | None) -> TickReport:
@@ -294,49 +278,6 @@ class Sweeper:
             # jobs at gates begin, because no worker can have claimed these.
             ranges.append(parent_sql.SweepRange(water.lane, mark, Mark(PARKED_AT, 0), None))
         return ranges
-
-    async def _retention(self) -> None:
-        now, schema, settings = time.monotonic(), self._schema, self._settings
-        day = 86400.0
-        if now >= self._next_partitions:
-            self._next_partitions = now + 60
-            if await self._partitions(settings.keep_history_days * day):
-                self._next_partitions = now + 3600
-        if now >= self._next_prune:
-            whole = now >= self._next_whole_prune
-            gone = await self._link.call(
-                lambda conn: parent_sql.prune(
-                    conn,
-                    schema,
-                    keep_history_s=settings.keep_history_days * day,
-                    keep_dead_s=settings.keep_dead_days * day,
-                    keep_cancelled_s=settings.kept_cancelled_days * day,
-                    reach_s=None if whole else _PRUNE_REACH_S,
-                    limit=_LIMIT,
-                )
-            )
-            # A full batch means that there is more: go on at the next tick, not in one long loop.
-            self._next_prune = now + (0 if gone >= _LIMIT else 60)
-            if whole and gone < _LIMIT:
-                self._next_whole_prune = now + 3600
-
-    async def _partitions(self, keep_s: float) -> bool:
-        """Make and drop partitions of the history. Returns False if a reader of the history prevented that."""
-        schema = self._schema
-        await self._link.call(lambda conn: parent_sql.make_partitions(conn, schema, days_ahead=_PARTITIONS_AHEAD))
-        dropped: list[str] = []
-        try:
-            while found := await self._link.call(lambda conn: parent_sql.drop_partitions(conn, schema, keep_s=keep_s)):
-                dropped += found
-        except DatabaseError as error:
-            if error.sqlstate != "55P03":
-                raise
-            log.info("history.busy", did="keeps old partitions for now, because a session reads the history")
-            return False
-        finally:
-            if dropped:
-                log.info("history.dropped", partitions=dropped)
-        return True
 
 
 def _just_after(mark: Mark) -> str:

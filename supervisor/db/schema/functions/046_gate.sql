@@ -497,6 +497,7 @@ language plpgsql as $fn$
 declare
     v_keys  text[];
     v_count bigint;
+    v_debts bigint;
 begin
     delete from {schema}.job_after l where l.child = any (p_ids);
     perform {schema}.delete_steps(p_ids);
@@ -513,6 +514,7 @@ begin
     get diagnostics v_count = row_count;
     delete from {schema}.rate_owed o where o.id = any (array(
         select x.id from {schema}.rate_owed x where x.until < clock_timestamp() order by x.until limit p_limit for update skip locked));
-    return v_count;
+    get diagnostics v_debts = row_count;
+    return v_count + v_debts;
 end
 $fn$;

@@ -91,24 +91,18 @@ end
 $fn$;
 
 -- cancel_waiting: cancel the children of dead jobs that are about to be removed, because a removed job cannot be
--- retried. Internal; called by prune_dead before it removes them, with its parameters. If a row is locked, its links
--- stay.
-create or replace function {schema}.cancel_waiting(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
-returns void
-language plpgsql as $fn$
+-- retried. Internal; called by remove_dead. If a row is locked, its links stay.
+--
+-- Returns  how many links were removed: at most p_limit.
+create or replace function {schema}.cancel_waiting(p_ids bigint[], p_limit integer) returns integer
+language plpgsql {pinned_joins} as $fn$
 declare
-    r record;
+    v_count integer := 0;
+    r       record;
 begin
-    if not exists (select from {schema}.job_after) then
-        return;
-    end if;
     for r in
-        select l.parent, l.child, d.status
-          from (select x.id, x.status from {schema}.dead_letter x
-                 where x.finished_at < p_before and (p_since is null or x.finished_at >= p_since)
-                   and (p_status is null or x.status = p_status)
-                 order by x.finished_at limit p_limit) d
-          join {schema}.job_after l on l.parent = d.id
+        select l.parent, l.child, (select d.status from {schema}.dead_letter d where d.id = l.parent) as status
+          from {schema}.job_after l where l.parent = any (p_ids) limit p_limit
     loop
         perform from {schema}.job j where j.id = r.child for no key update skip locked;
         if found then
@@ -119,7 +113,11 @@ begin
             end if;
         elsif not exists (select from {schema}.job j where j.id = r.child) then
             delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
+        else
+            continue;
         end if;
+        v_count := v_count + 1;
     end loop;
+    return v_count;
 end
 $fn$;

@@ -35,7 +35,10 @@ $fn$;
 -- pass_notes: take notes that are due, check their gates, and admit the jobs that no longer have to wait.
 --
 -- Params   p_from: read notes from this time on. A caller that has read all earlier notes skips their dead
---          rows, which an old snapshot may keep. p_most: the most notes to take.
+--          rows, which an old snapshot may keep. p_most: the most notes to take. It also bounds the jobs that signals
+--          and needs wake; a new note stands for the rest.
+-- Order    The oldest notes come first. If they are late, up to three quarters are the newest ones instead, so that other
+--          gates go on opening while a burst is worked off. A note that is set aside is put off.
 -- Returns  looked: how many notes were taken. let_in: how many jobs were admitted. next_s: seconds until the next note;
 --          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
 --          cancelled because it had not started in time (048_start_by.sql); null: there is none. overdue: the same for
@@ -49,6 +52,12 @@ language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_now   timestamptz := clock_timestamp();
+    v_jobs  constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;  -- so one note fails for one job
+    v_rows  tid[];
+    v_fresh tid[];
+    v_first timestamptz;
+    v_last  timestamptz;
+    v_aside text[] := '{}';
     v_gates smallint[];
     v_gate  integer;
     v_notes text[];
@@ -60,15 +69,31 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    with due as materialized (
-        select n.ctid as tid from {schema}.gate_note n
-         where n.at >= p_from and n.at <= v_now
-         order by n.at, n.id limit p_most
-           for update skip locked),
-    gone as (
-        delete from {schema}.gate_note n using due where n.ctid = due.tid returning n.gate, n.key)
-    select count(*), array_agg(gone.gate), array_agg(gone.key) into looked, v_gates, v_notes from gone;
+    select count(*), array_agg(x.ctid), min(x.at), max(x.at) into looked, v_rows, v_first, v_last
+      from (select n.ctid, n.at from {schema}.gate_note n
+             where n.at >= p_from and n.at <= v_now
+             order by n.at, n.id limit p_most
+               for update skip locked) x;
     read_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
+    if looked = p_most and v_first < v_now - interval '500 ms' then
+        v_fresh := array(
+            select n.ctid from {schema}.gate_note n
+             where n.at > greatest(v_last, v_now - interval '5 seconds') and n.at <= v_now
+               and n.gate <> {turn_gate}  -- the jobs of a fair_key get their places in order
+             order by n.at desc, n.id desc limit p_most / 4 * 3
+               for update skip locked);
+        v_rows := v_rows[1:p_most - cardinality(v_fresh)] || v_fresh;
+    end if;
+    if looked > 0 then
+        v_aside := {schema}.items_aside('gates');
+        with gone as (
+            delete from {schema}.gate_note n where n.ctid = any (v_rows)
+            returning n.gate, n.key, n.gate || ' ' || n.key = any (v_aside) as aside),
+        put_off as (
+            insert into {schema}.gate_note (at, gate, key)
+            select distinct v_now + interval '5 seconds', g.gate, g.key from gone g where g.aside)
+        select array_agg(g.gate), array_agg(g.key) into v_gates, v_notes from gone g where not g.aside;
+    end if;
     foreach v_gate in array array[{gates}] loop
         v_keys := array(
             select distinct split_part(n.key, ':', 1) from unnest(v_gates, v_notes) as n (gate, key)
@@ -105,7 +130,8 @@ begin
             select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
              where n.gate = {step_gate} and n.key like 'c:%'));
         v_in := v_in || {schema}.pass_steps(array(
-            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'));
+            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'),
+            v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst must not look new
         perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
             select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
              where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
@@ -116,7 +142,11 @@ begin
         insert into {schema}.gate_note (at, gate, key)
         select clock_timestamp() + interval '100 ms', {need_gate}, k from unnest(v_keys) as k where k <> all (v_got);
         foreach v_key in array v_got loop
-            v_in := v_in || {schema}.pass_need(v_key);
+            if v_key = v_got[1] or cardinality(v_in) < v_jobs then
+                v_in := v_in || {schema}.pass_need(v_key);
+            else
+                insert into {schema}.gate_note (gate, key) values ({need_gate}, v_key);
+            end if;
         end loop;
     end if;
     if {turn_gate} = any (v_gates) then
@@ -155,5 +185,30 @@ begin
     else
         return query select -1, 0, null::float8, null::float8, null::jsonb, {schema}.known_needs(), null::jsonb;
     end if;
+end
+$fn$;
+
+-- set_note_aside: set aside what pass_notes does first. Of a signal that is one job, so that the others are woken.
+--
+-- Returns  the gate and the key of the note; no row if none is due.
+create or replace function {schema}.set_note_aside(p_from timestamptz) returns table (gate smallint, key text)
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_aside constant text[] := {schema}.items_aside('gates');
+    v_job   bigint;
+begin
+    select n.gate, n.key into gate, key from {schema}.gate_note n where n.at >= p_from and n.at <= now() order by n.at, n.id limit 1;
+    if not found then
+        return;
+    end if;
+    if gate = {step_gate} and key like 's:%' then
+        select w.job_id into v_job from {schema}.woken_by(substr(key, 3), v_aside) w limit 1;
+        if found then
+            key := 'j:' || v_job;
+            insert into {schema}.gate_note (gate, key) values (gate, key);
+        end if;
+    end if;
+    perform {schema}.put_aside('gates', gate || ' ' || key);
+    return next;
 end
 $fn$;

@@ -359,17 +359,6 @@ begin
 end
 $fn$;
 
--- prune_sites: forget where jobs have lacked a need, an hour after the last one did, unless it is away. Internal; called
--- by prune.
-create or replace function {schema}.prune_sites(p_limit integer) returns void
-language sql as $fn$
-    delete from {schema}.need_site s where s.ctid = any (array(
-        select x.ctid from {schema}.need_site x
-         where x.at < clock_timestamp() - interval '1 hour'
-           and not exists (select from {schema}.need n where n.name = x.need and n.state <> 'watched')
-         limit p_limit for update skip locked))
-$fn$;
-
 -- known_needs: what workers must know: each need that has a row, with the time when it was closed (epoch microseconds), or
 -- null if jobs that need it may run. null: there is none.
 create or replace function {schema}.known_needs() returns jsonb

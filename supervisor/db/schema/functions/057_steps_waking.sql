@@ -37,35 +37,54 @@ begin
 end
 $fn$;
 
+-- woken_by: the jobs that a signal has still to wake, without those that are set aside. Internal; PostgreSQL inlines it.
+--
+-- Index    step_signal.
+create or replace function {schema}.woken_by(p_signal text, p_aside text[]) returns table (job_id bigint)
+language sql stable as $fn$
+    select s.job_id from {schema}.step s
+     where s.signal = p_signal and s.state = 'waiting' and {schema}.signalled(s) and '{step_gate} j:' || s.job_id <> all (p_aside)
+       and exists (select from {schema}.job j where j.id = s.job_id and j.lease is null offset 0)
+     order by s.job_id
+$fn$;
+
 -- pass_steps: resume the jobs whose signal or message has come, or whose gathered jobs have all ended. Internal; called
 -- by pass_notes.
 --
--- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits.
+-- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits. p_most: how many jobs
+--          the signals wake together, in equal shares. p_again: the time of the note for the rest; null: now. p_aside: the
+--          answer of items_aside.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
 -- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
 -- Put off  A job that an operator has put off is due at that time (step.not_before).
-create or replace function {schema}.pass_steps(p_keys text[]) returns bigint[]
-language plpgsql {pinned_joins} as $fn$
+create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_now timestamptz := clock_timestamp();
-    v_ids bigint[] := '{}';
-    v_key text;
-    v_at  timestamptz;
-    v_most constant integer := 1000;
-    r     record;
+    v_now   timestamptz := clock_timestamp();
+    v_ids   bigint[] := '{}';
+    v_key   text;
+    v_at    timestamptz;
+    c_share constant bigint := greatest(1, p_most / greatest(1, (select count(*) from unnest(p_keys) as k where k like 's:%')));
+    v_woken integer;
+    v_seen  integer;
+    r       record;
 begin
     foreach v_key in array p_keys loop
+        v_woken := 0;
+        v_seen := 0;
         for r in
-            select s.job_id, row_number() over () as turn from {schema}.step s
-             where left(v_key, 2) = 's:' and s.signal = substr(v_key, 3) and s.state = 'waiting' and {schema}.signalled(s)
-               and exists (select from {schema}.job j where j.id = s.job_id and j.lease is null)
+            select w.job_id from {schema}.woken_by(substr(v_key, 3), p_aside) w where left(v_key, 2) = 's:'
              union all
-            select substr(v_key, 3)::bigint, 1 where left(v_key, 2) = 'j:'
-             limit v_most
+            select substr(v_key, 3)::bigint where left(v_key, 2) = 'j:'
         loop
-            if r.turn = v_most then
-                insert into {schema}.gate_note (gate, key) values ({step_gate}, v_key);
+            -- Locked jobs do not use up the share, or a few of them would hold up all behind them.
+            if v_woken = c_share or v_seen = c_share + 1000 then
+                insert into {schema}.gate_note (at, gate, key)
+                values (case when v_woken = 0 then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
+                        {step_gate}, v_key);
+                exit;
             end if;
+            v_seen := v_seen + 1;
             continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id);
             with marked as (  -- it has a message and no step yet (057_steps_sending.sql)
                 update {schema}.job j set gated = true
@@ -94,6 +113,7 @@ begin
                 returning s.not_before)
             select max(greatest(v_now, w.not_before)) into v_at from woken w;
             continue when v_at is null;
+            v_woken := v_woken + 1;
             if {schema}.set_due(r.job_id, v_at) is null then
                 update {schema}.job j set run_at = v_at where j.id = r.job_id;
                 perform {schema}.take_turns(array[j.id]) from {schema}.job j where j.id = r.job_id and num_nonnulls(j.fair_key) = 1;

@@ -60,110 +60,122 @@ begin
 end
 $fn$;
 
--- prune_dead: remove a batch of dead or cancelled jobs, and what belongs to them. Internal; called by prune.
+-- kept_for: how long a job is kept. A rule for its kind goes before one for its queue. Internal; PostgreSQL inlines it.
 --
--- Params   p_status: dead or cancelled; null: both. p_since: only jobs that ended at this time or later; null: all. p_before:
---          only jobs that ended before.
--- Returns  how many rows were removed.
--- Index    dead_letter_finished.
-create or replace function {schema}.prune_dead(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
-returns bigint
-language plpgsql as $fn$
-declare
-    v_gone bigint[];
-begin
-    perform {schema}.cancel_waiting(p_status, p_since, p_before, p_limit);
-    with gone as (
-        delete from {schema}.dead_letter d where d.id = any (array(
-            select x.id from {schema}.dead_letter x
-             where x.finished_at < p_before and (p_since is null or x.finished_at >= p_since)
-               and (p_status is null or x.status = p_status)
-               and not exists (select from {schema}.job_after l where l.parent = x.id)
-             order by x.finished_at limit p_limit for update skip locked))
-        returning d.id)
-    select coalesce(array_agg(gone.id), '{}') into v_gone from gone;
-    delete from {schema}.failed_job f where f.job_id = any (v_gone);
-    delete from {schema}.message m where m.job_id = any (v_gone);
-    update {schema}.stream_part p set expires_at = now() where p.job_id = any (v_gone);
-    return cardinality(v_gone) + {schema}.prune_gates(v_gone, p_limit);
-end
+-- Params   p_rules: seconds by "kind:NAME" and "queue:NAME", and by "*" for all other jobs.
+create or replace function {schema}.kept_for(p_rules jsonb, p_queue text, p_kind text) returns interval
+language sql immutable as $fn$
+    select make_interval(secs => coalesce(p_rules -> ('kind:' || p_kind), p_rules -> ('queue:' || p_queue), p_rules -> '*')::float8)
 $fn$;
 
--- prune: remove rows that are too old from every helper table, in short batches.
+-- kept_between: the shortest and the longest time of such rules. Internal.
+create or replace function {schema}.kept_between(variadic p_rules jsonb[], out shortest interval, out longest interval)
+language sql immutable as $fn$
+    select make_interval(secs => min(e.value::float8)), make_interval(secs => max(e.value::float8))
+      from unnest(p_rules) as r (rules), jsonb_each(r.rules) e
+$fn$;
+
+-- thinned_after: by when a done job with this time of retention is removed. The delay lets one pass remove many. Internal.
+create or replace function {schema}.thinned_after(p_keep interval) returns interval
+language sql immutable as $fn$
+    select p_keep + least(interval '1 day', greatest(interval '10 minutes', p_keep / 4))
+$fn$;
+
+-- history_days: the partitions of history, each with the beginning of its day; null for the default one. Internal.
+create or replace function {schema}.history_days() returns table (part text, relation oid, day timestamptz)
+language sql stable as $fn$
+    select c.relname::text, c.oid, to_date(nullif(substr(c.relname, 9), 'default'), 'YYYYMMDD')::timestamp at time zone 'UTC'
+      from pg_catalog.pg_inherits i join pg_catalog.pg_class c on c.oid = i.inhrelid
+     where i.inhparent = format('%I.history', {schema_literal})::regclass and c.relname ~ '^history_([0-9]{8}|default)$'
+    offset 0
+$fn$;
+
+-- thin_history: remove done jobs that are kept for less time than their partition. Internal; called by prune_piece.
 --
--- Params   p_reach: applies if dead and cancelled jobs are kept for different times. For the status with the shorter
---          time, only jobs that expired within the last p_reach are read. Older ones are gone already, and this avoids
---          reading the jobs of the other status each time. null: all are read.
--- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
-create or replace function {schema}.prune(
-    p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer
-) returns bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+-- An index for this would slow down every acknowledgement. So a pass reads a partition from its first page to its last,
+-- and notes when the rows that it has left will need the next pass.
+-- Params   p_rules: as for kept_for. p_limit: a call reads one page for each ten of it.
+-- Returns  whether a pass was due.
+-- Locks    one partition, and the rows that it removes.
+create or replace function {schema}.thin_history(p_rules jsonb, p_limit integer) returns boolean
+language plpgsql set enable_seqscan = off set jit = off as $fn$
 declare
-    v_now   constant timestamptz := clock_timestamp();
-    v_total bigint := 0;
-    v_count bigint;
+    c_rules constant bigint := hashtextextended(p_rules::text, 0);
+    v_kept  record := {schema}.kept_between(p_rules);
+    v_pass  record;
+    v_left  record;
+    v_to    bigint;
+    v_whole boolean;
 begin
-    delete from {schema}.history_default h where h.ctid = any (array(
-        select x.ctid from {schema}.history_default x where x.finished_at < clock_timestamp() - p_keep_history limit p_limit));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    v_total := v_total + {schema}.prune_dead(null, null, v_now - greatest(p_keep_dead, p_keep_cancelled), p_limit);
-    if p_keep_dead <> p_keep_cancelled then
-        v_total := v_total + {schema}.prune_dead(
-            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end,
-            v_now - least(p_keep_dead, p_keep_cancelled) - p_reach, v_now - least(p_keep_dead, p_keep_cancelled), p_limit);
+    if v_kept.shortest = v_kept.longest then
+        return false;
     end if;
-    v_total := v_total + {schema}.prune_holds(p_limit);
-    delete from {schema}.session s where s.id = any (array(
-        select x.id from {schema}.session x where x.closed_at < clock_timestamp() - interval '1 hour' limit p_limit));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    delete from {schema}.tally t where (t.minute, t.queue, t.event) in (
-        select x.minute, x.queue, x.event from {schema}.tally x where x.minute < clock_timestamp() - interval '7 days'
-         order by x.minute, x.queue, x.event limit p_limit);
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    -- 144 rows of each period stay: 2.4 hours of minutes, 36 hours of quarters, 36 days of six hours.
-    delete from {schema}.run_stats s where s.ctid = any (array(
-        select x.ctid from unnest(array[60, 900, 21600]) as p (period_s)
-         cross join lateral (select r.ctid from {schema}.run_stats r
-                              where r.period_s = p.period_s and r.at < v_now - make_interval(secs => 144 * p.period_s)
-                              order by r.at limit p_limit for update skip locked) x
-         limit p_limit));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    delete from {schema}.failed_job f where f.job_id = any (array(
-        select x.job_id from {schema}.failed_job x where not x.dead and x.at < clock_timestamp() - interval '7 days'
-         order by x.at limit p_limit for update skip locked));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    delete from {schema}.result r where r.job_id = any (array(
-        select x.job_id from {schema}.result x
-         where x.expires_at < v_now
-           and not exists (select from {schema}.job_after l where l.parent = x.job_id and l.failed = 'gather' offset 0)
-         order by x.expires_at limit p_limit));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    -- Every run may leave a log, so these go in larger batches.
-    delete from {schema}.run_log l where l.ctid = any (array(
-        select x.ctid from {schema}.run_log x where x.expires_at < v_now
-         order by x.expires_at limit 10 * p_limit for update skip locked));
-    get diagnostics v_count = row_count;
-    v_total := v_total + v_count;
-    v_total := v_total + {schema}.prune_signals(p_limit) + {schema}.prune_messages(p_limit) + {schema}.prune_streams(p_limit);
-    perform {schema}.prune_sites(p_limit);
-    delete from {schema}.stack s where s.at < clock_timestamp() - interval '1 minute';
-    delete from {schema}.awaited a where a.until < clock_timestamp();
-    delete from {schema}.waiting w where not exists (
-        select from {schema}.parent p where p.id = w.parent and p.expires_at > clock_timestamp());
-    delete from {schema}.parent p where p.expires_at < clock_timestamp() - interval '1 hour';
-    return v_total;
+    select d.*, coalesce(t.page, 0) as page, t.next_at, case when t.page > 0 then t.kept_bytes else 0 end as kept_bytes into v_pass
+      from {schema}.history_days() d
+      left join {schema}.thinning t on t.part = d.part collate "C" and t.rules = c_rules
+     where coalesce(t.due_at, d.day + v_kept.shortest, '-infinity') <= now()
+     order by t.due_at nulls first, d.day limit 1;
+    if not found then
+        return false;
+    end if;
+    if v_pass.page = 0 then  -- jobs may still end in this partition, behind the pass
+        v_pass.next_at := case when v_pass.day < now() - interval '2 days' then 'infinity' else now() + {schema}.thinned_after(v_kept.shortest) end;
+    end if;
+    v_to := v_pass.page + greatest(1, p_limit / 10);
+    execute format($sql$
+        with seen as materialized (
+            select h.ctid as tid, h.finished_at, {schema}.kept_for($1, h.queue, h.kind) as keep,
+                   200 + coalesce(pg_column_size(h.payload), 0) + coalesce(pg_column_size(h.steps), 0)
+                       + coalesce(pg_column_size(h.errors), 0) + coalesce(pg_column_size(h.headers), 0) as bytes
+              from {schema}.%1$I h where h.ctid >= $2 and h.ctid < $3),
+        gone as (
+            delete from {schema}.%1$I h
+             where h.ctid = any (array(select s.tid from seen s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
+        select min(s.finished_at + {schema}.thinned_after(s.keep)) filter (where s.keep < $4) as next_at,
+               coalesce(sum(s.bytes), 0) as bytes, exists (select from gone) as removed
+          from seen s where s.finished_at + s.keep >= now() or s.keep = $4$sql$, v_pass.part)
+       into v_left using p_rules, format('(%s,0)', v_pass.page)::tid, format('(%s,0)', v_to)::tid, v_kept.longest;
+    v_whole := v_to * current_setting('block_size')::bigint >= pg_relation_size(v_pass.relation);
+    v_pass.next_at := least(v_pass.next_at, v_left.next_at);
+    insert into {schema}.thinning as t (part, rules, due_at, page, next_at, kept_bytes, removed_at)
+    values (v_pass.part, c_rules, case when v_whole then v_pass.next_at else now() end, case when v_whole then 0 else v_to end,
+            v_pass.next_at, v_pass.kept_bytes + v_left.bytes, case when v_left.removed then now() end)
+        on conflict (part, rules) do update
+       set due_at = excluded.due_at, page = excluded.page, next_at = excluded.next_at, kept_bytes = excluded.kept_bytes,
+           removed_at = coalesce(excluded.removed_at, t.removed_at);
+    return true;
 end
 $fn$;
 
--- prune in the form that the published release calls. It keeps dead and cancelled jobs for the same time.
-create or replace function {schema}.prune(p_keep_history interval, p_keep_dead interval, p_limit integer) returns bigint
-language sql security definer set search_path = pg_catalog, pg_temp as $fn$
-    select {schema}.prune(p_keep_history, p_keep_dead, p_keep_dead, null, p_limit)
+-- compact_partition: write one thinned partition of a past day anew, because no new row would ever use its free space.
+--
+-- Returns  its name; no row if there is none to write.
+-- Locks    the partition, exclusively; it gives up as drop_partitions does. To keep that short, it takes only one that has
+--          been vacuumed and has at most 32 MiB of rows left, and reads these by their index.
+create or replace function {schema}.compact_partition() returns setof text
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' set enable_sort = off set jit = off as $fn$
+declare
+    r record;
+begin
+    delete from {schema}.thinning t where t.part <> all (array(select d.part collate "C" from {schema}.history_days() d));
+    for r in
+        select d.part, d.relation, x.relname as index
+          from {schema}.thinning t
+          join {schema}.history_days() d on d.part collate "C" = t.part
+          join pg_index i on i.indrelid = d.relation
+          join pg_inherits h on h.inhrelid = i.indexrelid and h.inhparent = format('%I.history_id', {schema_literal})::regclass
+          join pg_class x on x.oid = i.indexrelid
+         where t.page = 0 and t.kept_bytes <= 32 * 2 ^ 20 and d.day < now() - interval '2 days' and t.due_at > now()
+           and t.removed_at < greatest(pg_stat_get_last_vacuum_time(d.relation), pg_stat_get_last_autovacuum_time(d.relation))
+           and pg_stat_get_dead_tuples(d.relation) < 1000
+           for update of t skip locked
+    loop
+        -- The rows move, so a pass with other rules must begin again.
+        update {schema}.thinning t set removed_at = null, page = 0 where t.part = r.part;
+        execute format('cluster %I.%I using %I', {schema_literal}, r.part, r.index);
+        execute format('alter table %I.%I set without cluster', {schema_literal}, r.part);
+        return next r.part;
+        return;
+    end loop;
+end
 $fn$;

@@ -118,3 +118,60 @@ create or replace function {schema}.forget_steps(p_id bigint, p_from text) retur
 language sql as $fn$
     select {schema}.forget_from(p_id, null, case when p_from is null then 0 else ({schema}.named_step(p_id, p_from, false)).place - 1 end)
 $fn$;
+
+-- pass_steps, with a fixed number of jobs.
+create or replace function {schema}.pass_steps(p_keys text[]) returns bigint[]
+language sql as $fn$
+    select {schema}.pass_steps(p_keys, 1000, null, '{}')
+$fn$;
+
+-- prune_dead: remove_dead for the jobs of a status (null: both) that ended from p_since (null: ever) to p_before.
+create or replace function {schema}.prune_dead(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
+returns bigint
+language sql as $fn$
+    select {schema}.remove_dead(array(
+        select d.id from {schema}.dead_letter d
+         where d.finished_at < p_before and d.finished_at >= coalesce(p_since, '-infinity') and (p_status is null or d.status = p_status)
+         order by d.finished_at limit p_limit), p_before, p_limit)
+$fn$;
+
+-- cancel_waiting, with the parameters of prune_dead. Its caller would remove these jobs next.
+create or replace function {schema}.cancel_waiting(p_status text, p_since timestamptz, p_before timestamptz, p_limit integer)
+returns void
+language sql as $fn$
+    select {schema}.prune_dead(p_status, p_since, p_before, p_limit)
+$fn$;
+
+-- prune_sites: one chore of prune_piece.
+create or replace function {schema}.prune_sites(p_limit integer) returns void
+language sql as $fn$
+    select {schema}.prune_piece('need_sites', null, p_limit)
+$fn$;
+
+-- prune: a piece of every chore of retention, in one transaction.
+--
+-- Params   p_reach: of the status with the shorter time, only jobs that expired within the last p_reach are read. null: all.
+-- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
+create or replace function {schema}.prune(
+    p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer
+) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_short constant timestamptz := clock_timestamp() - least(p_keep_dead, p_keep_cancelled);
+    v_keep  constant jsonb := jsonb_build_object('done', jsonb_build_object('*', extract(epoch from p_keep_history)));
+    v_total bigint := {schema}.prune_dead(null, null, clock_timestamp() - greatest(p_keep_dead, p_keep_cancelled), p_limit);
+begin
+    if p_keep_dead <> p_keep_cancelled then
+        v_total := v_total + {schema}.prune_dead(
+            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end, v_short - p_reach, v_short, p_limit);
+    end if;
+    return v_total + (select sum(greatest(0, {schema}.prune_piece(c, v_keep, case c when 'logs' then 10 else 1 end * p_limit)))
+                        from unnest(array[{pruned}]) as c where c <> 'dead');
+end
+$fn$;
+
+-- prune, with one time for dead and cancelled jobs.
+create or replace function {schema}.prune(p_keep_history interval, p_keep_dead interval, p_limit integer) returns bigint
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select {schema}.prune(p_keep_history, p_keep_dead, p_keep_dead, null, p_limit)
+$fn$;

@@ -1,0 +1,113 @@
+"""Does upkeep of any amount in pieces. A piece is one statement that commits, and its size bounds its work.
+
+    a piece was quick              --> the next one is twice as large, up to the chore's limit
+    it was slow                    --> half as large
+    it timed out, or an item failed --> a quarter as large
+    so did a piece of one item     --> that item is set aside and reported, and tried again later
+
+Always true: while a chore is behind, the next piece follows after a quarter of the time that the last one took. So a
+chore is as fast as the database allows, and never uses all the time of a connection.
+
+Elsewhere: the chores (parent/maintenance/gates.py and retention.py, outbox/retention.py); how long an item stays aside
+(schema/functions/044_set_aside.sql).
+"""
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from psycopg import AsyncConnection
+
+from supervisor.db.connections.link import DatabaseError, first_line
+from supervisor.db.connections.shared_links import Caller
+from supervisor.errors import DatabaseUnavailable
+from supervisor.metrics import metrics
+from supervisor.runtime.log import get_logger
+
+T = TypeVar("T")
+
+_SLOW_S: Final = 0.5
+_TOO_SLOW_S: Final = 2.0
+_LEAST_REST_S: Final = 0.002
+# The SQLSTATEs that the size of a piece or one of its items can cause: a time limit, no room for locks, a limit of the
+# server, wrong or damaged data, a constraint, a trigger. A smaller piece does not help against a missing right.
+_OF_THE_PIECE: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
+
+log = get_logger("upkeep")
+
+
+class Chore:
+    """One kind of upkeep, whose pieces have at most *most* items."""
+
+    def __init__(self, name: str, link: Caller, most: int) -> None:
+        self.name = name
+        self.size = most
+        """The size of the next piece."""
+        self.goes_on = False
+        """Whether the next piece should follow after `rest_s`."""
+        self._link = link
+        self._most = most
+        self._took_s = 0.0
+        self._behind_since: float | None = None
+        self._late = metrics().upkeep_late.labels(name)
+
+    @property
+    def rest_s(self) -> float:
+        """The pause after the last piece."""
+        return max(_LEAST_REST_S, min(self._took_s, _TOO_SLOW_S) / 4)
+
+    async def piece(
+        self,
+        work: Callable[[AsyncConnection, int], Awaitable[T]],
+        set_aside: Callable[[AsyncConnection], Awaitable[str | None]] | None = None,
+    ) -> T:
+        """Call *work* with the size of a piece. Tell `did` what came of it. Raises what Link.call does.
+
+        Args:
+            set_aside: Sets the first item aside, and returns its name. None, also as its result: that is not possible.
+        """
+        began, self.goes_on = time.monotonic(), False
+        try:
+            return await self._link.call(lambda conn: work(conn, self.size))
+        except (DatabaseError, DatabaseUnavailable) as error:
+            self._note(behind=True)
+            if not _is_of_the_piece(error):
+                raise
+            if self.size > 1:
+                self.size, self.goes_on = max(1, self.size // 4), True
+            elif set_aside is not None and (item := await self._link.call(set_aside)) is not None:
+                self.goes_on = True
+                metrics().set_aside.inc()
+                log.error(
+                    "upkeep.set_aside",
+                    chore=self.name,
+                    item=item,
+                    reason=first_line(error),
+                    did="goes on with the others, and tries this one again after 5 s to 15 min",
+                )
+            raise
+        finally:
+            self._took_s = time.monotonic() - began
+
+    def did(self, items: int, *, more: bool) -> None:
+        """Note that the last piece had so many *items*, and whether *more* are due."""
+        self.goes_on = more
+        self._note(behind=more)
+        if items > 0:
+            # If small pieces are slow too, their size is hardly the cause: the server is far away, or busy.
+            slow_s = _SLOW_S if self.size > self._most // 8 else _TOO_SLOW_S
+            if self._took_s > slow_s:
+                self.size = max(1, self.size // 2)
+            elif self._took_s < slow_s / 2:
+                self.size = min(self._most, 2 * self.size)
+
+    def _note(self, *, behind: bool) -> None:
+        now = time.monotonic()
+        self._behind_since = (self._behind_since or now) if behind else None
+        self._late.set(now - (self._behind_since or now))
+
+
+def _is_of_the_piece(error: DatabaseError | DatabaseUnavailable) -> bool:
+    if isinstance(error, DatabaseUnavailable):  # behind a pooler, only the link limits the time of a statement
+        return error.unsure and isinstance(error.__cause__, TimeoutError)
+    return (error.sqlstate or "").startswith(_OF_THE_PIECE)

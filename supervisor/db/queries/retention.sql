@@ -1,0 +1,20 @@
+-- make_partitions: create the partitions of history for the days ahead. See functions/090_history.sql.
+select {schema}.make_partitions(%(days_ahead)s)
+
+
+-- drop_partitions: drop a partition of history that is too old. See functions/090_history.sql.
+select {schema}.drop_partitions(make_interval(secs => %(keep_s)s))
+
+
+-- compact_partition: write a thinned partition of history anew. See functions/090_history.sql.
+select {schema}.compact_partition()
+
+
+-- prune: do one piece of each of these chores of retention. See functions/091_retention.sql.
+--
+-- Returns  for each chore in their order, how many rows were dealt with.
+select {schema}.prune_piece(c, %(keep)s::jsonb, %(limit)s) from unnest(%(chores)s::text[]) as c
+
+
+-- set_dead_aside: set aside the dead job that is to be removed first. See functions/091_retention.sql.
+select 'job ' || {schema}.set_dead_aside(%(keep)s::jsonb)

@@ -1,0 +1,150 @@
+-- Retention: each kind of row that grows old is a chore of its own (PRUNED in constants.py, db/chores.py).
+--
+-- p_keep has the rules of kept_for (090_history.sql) for each of "done", "dead" and "cancelled".
+
+-- overdue_dead: dead and cancelled jobs whose time is over, without those that are set aside. Internal.
+--
+-- Index    dead_letter_finished for those beyond the longest time. If times differ, then dead_letter_kinds, twice for each
+--          queue, status and kind. So no job is read that stays.
+create or replace function {schema}.overdue_dead(p_keep jsonb, p_limit integer) returns bigint[]
+language plpgsql {pinned_joins} set enable_sort = off set enable_incremental_sort = off as $fn$
+declare
+    v_aside constant bigint[] := {schema}.items_aside('dead');
+    v_kept  record := {schema}.kept_between(p_keep -> 'dead', p_keep -> 'cancelled');
+    v_ids   bigint[];
+begin
+    v_ids := array(select d.id from {schema}.dead_letter d where d.finished_at < now() - v_kept.longest and d.id <> all (v_aside)
+                    order by d.finished_at limit p_limit);
+    if v_kept.shortest = v_kept.longest then
+        return v_ids;
+    end if;
+    return v_ids || array(
+        with recursive oldest as (
+            (select d.queue, d.status, d.kind, d.finished_at from {schema}.dead_letter d order by 1, 2, 3, 4 limit 1)
+            union all
+            select n.* from oldest o
+             cross join lateral (select d.queue, d.status, d.kind, d.finished_at from {schema}.dead_letter d
+                                  where (d.queue, d.status, d.kind) > (o.queue, o.status, o.kind) order by 1, 2, 3, 4 limit 1) n)
+        select x.id from oldest o
+         cross join lateral (select now() - {schema}.kept_for(p_keep -> o.status, o.queue, o.kind)) as k (before)
+         cross join lateral (
+               -- Only dead_letter_kinds has this order. With "kind =", dead_letter_finished would have it too.
+               select d.id from {schema}.dead_letter d
+                where d.queue = o.queue and d.status = o.status and d.kind >= o.kind and (d.kind, d.finished_at) < (o.kind, k.before)
+                order by d.kind, d.finished_at offset 0) x
+         where o.finished_at < k.before and x.id <> all (v_aside || v_ids)
+         limit p_limit - cardinality(v_ids));
+end
+$fn$;
+
+-- remove_dead: remove these dead or cancelled jobs, and what belongs to them. Internal.
+--
+-- Params   p_before: a job that has ended again since this time stays. p_limit: the most children to cancel. A job stays
+--          until it has none.
+-- Returns  how many jobs and links were removed.
+create or replace function {schema}.remove_dead(p_ids bigint[], p_before timestamptz, p_limit integer) returns bigint
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_ids   bigint[];
+    v_links integer;
+begin
+    v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and (d.finished_at < p_before) is true
+                      for update skip locked);
+    v_links := {schema}.cancel_waiting(v_ids, p_limit);
+    with gone as (
+        delete from {schema}.dead_letter d
+         where d.id = any (v_ids) and not exists (select from {schema}.job_after l where l.parent = d.id offset 0)
+        returning d.id)
+    select coalesce(array_agg(gone.id), '{}') into v_ids from gone;
+    delete from {schema}.failed_job f where f.job_id = any (v_ids);
+    delete from {schema}.message m where m.job_id = any (v_ids);
+    update {schema}.stream_part p set expires_at = now() where p.job_id = any (v_ids);
+    perform {schema}.prune_gates(v_ids, 0);
+    return cardinality(v_ids) + v_links;
+end
+$fn$;
+
+-- set_dead_aside: set aside the dead or cancelled job that is to be removed first.
+--
+-- Returns  its id; null if there is none.
+create or replace function {schema}.set_dead_aside(p_keep jsonb) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_id constant bigint := ({schema}.overdue_dead(p_keep, 1))[1];
+begin
+    perform {schema}.put_aside('dead', v_id::text) where v_id is not null;
+    return v_id;
+end
+$fn$;
+
+-- prune_piece: do one piece of a chore of retention.
+--
+-- Returns  how many rows were dealt with. About p_limit or more: others may be due. -1: another supervisor does this chore.
+-- Rights   those of its owner.
+create or replace function {schema}.prune_piece(p_chore text, p_keep jsonb, p_limit integer) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp set jit = off as $fn$
+declare
+    v_now   constant timestamptz := clock_timestamp();
+    v_count bigint;
+begin
+    if not pg_try_advisory_xact_lock(hashtextextended('pg-supervisor prune ' || {schema_literal} || ' ' || p_chore, 0)) then
+        return -1;
+    end if;
+    case p_chore
+    when 'dead' then return {schema}.remove_dead({schema}.overdue_dead(p_keep, p_limit), now(), p_limit);
+    when 'done' then return {schema}.thin_history(p_keep -> 'done', p_limit)::integer * p_limit;
+    when 'unique_keys' then return {schema}.prune_holds(p_limit);
+    when 'rates' then return {schema}.prune_gates('{}', p_limit);
+    when 'signals' then return {schema}.prune_signals(p_limit);
+    when 'messages' then return {schema}.prune_messages(p_limit);
+    when 'streams' then return {schema}.prune_streams(p_limit);
+    when 'history_default' then
+        delete from {schema}.history_default h where h.ctid = any (array(
+            select x.ctid from {schema}.history_default x
+             where x.finished_at < (select v_now - k.longest from {schema}.kept_between(p_keep -> 'done') k) limit p_limit));
+    when 'tally' then
+        delete from {schema}.tally t where t.ctid = any (array(
+            select x.ctid from {schema}.tally x where x.minute < v_now - interval '7 days'
+             order by x.minute, x.queue, x.event limit p_limit for update skip locked));
+    when 'run_stats' then
+        -- 144 rows of each period stay: 2.4 hours of minutes, 36 hours of quarters, 36 days of six hours.
+        delete from {schema}.run_stats s where s.ctid = any (array(
+            select x.ctid from unnest(array[60, 900, 21600]) as p (period_s)
+             cross join lateral (select r.ctid from {schema}.run_stats r
+                                  where r.period_s = p.period_s and r.at < v_now - make_interval(secs => 144 * p.period_s)
+                                  order by r.at limit p_limit for update skip locked) x
+             limit p_limit));
+    when 'failures' then
+        delete from {schema}.failed_job f where f.ctid = any (array(
+            select x.ctid from {schema}.failed_job x where not x.dead and x.at < v_now - interval '7 days'
+             order by x.at limit p_limit for update skip locked));
+    when 'results' then
+        delete from {schema}.result r where r.ctid = any (array(
+            select x.ctid from {schema}.result x
+             where x.expires_at < v_now
+               and not exists (select from {schema}.job_after l where l.parent = x.job_id and l.failed = 'gather' offset 0)
+             order by x.expires_at limit p_limit for update skip locked));
+    when 'logs' then
+        delete from {schema}.run_log l where l.ctid = any (array(
+            select x.ctid from {schema}.run_log x where x.expires_at < v_now order by x.expires_at limit p_limit for update skip locked));
+    when 'need_sites' then
+        delete from {schema}.need_site s where s.ctid = any (array(
+            select x.ctid from {schema}.need_site x
+             where x.at < v_now - interval '1 hour'
+               and not exists (select from {schema}.need n where n.name = x.need and n.state <> 'watched')
+             limit p_limit for update skip locked));
+    when 'awaited' then
+        delete from {schema}.awaited a where a.ctid = any (array(
+            select x.ctid from {schema}.awaited x where x.until < v_now limit p_limit for update skip locked));
+    when 'sessions' then  -- with the other tables that have few rows
+        delete from {schema}.stack s where s.at < v_now - interval '1 minute';
+        delete from {schema}.set_aside a where a.until < v_now - interval '5 minutes';
+        delete from {schema}.waiting w where not exists (select from {schema}.parent p where p.id = w.parent and p.expires_at > v_now);
+        delete from {schema}.parent p where p.expires_at < v_now - interval '1 hour';
+        delete from {schema}.session s where s.id = any (array(
+            select x.id from {schema}.session x where x.closed_at < v_now - interval '1 hour' limit p_limit));
+    end case;
+    get diagnostics v_count = row_count;
+    return v_count;
+end
+$fn$;

@@ -1,0 +1,111 @@
+"""Removes rows whose time is over, and makes and drops the partitions of the history.
+
+    each minute --> one statement tries a few rows of every chore
+                      '-- those with more to do, or all if it fails --> take turns, a piece each, until they are done
+    each hour   --> partitions
+
+Always true: a chore that fails or has much to do holds up no other. One supervisor at a time does a chore, and the
+others try again a minute later.
+
+Elsewhere: the size and pace of pieces (db/chores.py); what each chore removes (db/schema/functions/091_retention.sql).
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from supervisor.db.chores import Chore
+from supervisor.db.connections.link import DatabaseError
+from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import retention as retention_sql
+from supervisor.db.queries.worker import Connection
+from supervisor.db.schema.constants import PRUNED
+from supervisor.parent.periodic import Periodic
+from supervisor.runtime.log import get_logger
+from supervisor.settings import Settings
+
+_EVERY_S: Final = 60.0
+_PARTITIONS_EVERY_S: Final = 3600.0
+_PARTITIONS_AHEAD: Final = 3
+_FEW: Final = 20
+_MOST: Final = 5000
+
+log = get_logger("tender")
+
+
+class Retention:
+    """Removes old rows for one supervisor."""
+
+    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic) -> None:
+        self._link = link
+        self._schema = settings.schema_
+        self._keep = settings.kept_s
+        self._periodic = periodic
+        self._chores = [Chore(name, link, _MOST) for name in PRUNED]
+        self._partitions = Chore("partitions", link, 1)
+        self._next_partitions = 0.0
+
+    async def run(self) -> None:
+        """Remove old rows until cancelled."""
+        while True:
+            ends = time.monotonic() + _EVERY_S
+            await self.round(ends)
+            await asyncio.sleep(ends - time.monotonic())
+
+    async def round(self, deadline: float) -> None:
+        """Do all that is due, but begin no new turn of the chores after *deadline* (monotonic)."""
+        if time.monotonic() >= self._next_partitions:
+            await self._periodic.run(self._tend_partitions, "retention")
+        tried = await self._periodic.run(self._try_all, "retention")
+        due = [chore for chore in self._chores if chore.goes_on or not tried]
+        while due:
+            for chore in due:
+                await self._periodic.run(partial(self._piece, chore), "retention")
+                await asyncio.sleep(chore.rest_s)
+            due = [chore for chore in due if chore.goes_on and time.monotonic() < deadline]
+
+    async def _try_all(self) -> None:
+        counts = await self._link.call(
+            lambda conn: retention_sql.prune(conn, self._schema, PRUNED, keep=self._keep, limit=_FEW)
+        )
+        for chore, count in zip(self._chores, counts, strict=True):
+            chore.did(0, more=count > 0)
+
+    async def _piece(self, chore: Chore) -> None:
+        schema, keep = self._schema, self._keep
+        [count] = await chore.piece(
+            lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
+            partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
+        )
+        chore.did(count, more=2 * count >= chore.size)  # some rows of a full piece may have been locked
+
+    async def _tend_partitions(self) -> None:
+        schema, keep_s = self._schema, max(self._keep["done"].values())
+        await self._partitions.piece(
+            lambda conn, _: retention_sql.make_partitions(conn, schema, days_ahead=_PARTITIONS_AHEAD)
+        )
+        try:
+            await self._each(
+                "history.dropped", lambda conn, _: retention_sql.drop_partitions(conn, schema, keep_s=keep_s)
+            )
+            await self._each("history.compacted", lambda conn, _: retention_sql.compact_partition(conn, schema))
+        except DatabaseError as error:
+            if error.sqlstate != "55P03":
+                raise
+            log.info("history.busy", did="keeps old partitions for now, because a session reads the history")
+        else:
+            self._partitions.did(0, more=False)
+            self._next_partitions = time.monotonic() + _PARTITIONS_EVERY_S
+
+    async def _each(self, event: str, work: Callable[[Connection, int], Awaitable[list[str]]]) -> None:
+        """Repeat *work* while it finds a partition, and log their names."""
+        names: list[str] = []
+        try:
+            while found := await self._partitions.piece(work):
+                names += found
+                await asyncio.sleep(self._partitions.rest_s)
+        finally:
+            if names:
+                log.info(event, partitions=names)
