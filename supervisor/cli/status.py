@@ -27,6 +27,12 @@ def status(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
+    fresh: Annotated[
+        bool,
+        typer.Option(
+            "--fresh", help="Count now. Otherwise thousands of jobs are shown as a supervisor last counted them."
+        ),
+    ] = False,
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
@@ -35,13 +41,13 @@ def status(
 
     settings = load(several=True, database_url=database_url, schema=schema)
     if not settings.database_names:
-        found = _read(settings, dead)
+        found = _read(settings, dead, fresh)
         if as_json:
             output.print_json(_document(found))
         else:
             _show(found)
         return
-    each = EachDatabase(settings, lambda one: _read(one, dead), limit_s=patience_s(settings))
+    each = EachDatabase(settings, lambda one: _read(one, dead, fresh), limit_s=patience_s(settings))
     each.run(None if as_json else _show)
     if as_json:
         output.print_json({**each.document(_document), "sum": _sum(each.results.values())})
@@ -61,7 +67,7 @@ class DatabaseStatus(NamedTuple):
     latest: list[DeadJob]
 
 
-def _read(settings: Settings, dead: int) -> DatabaseStatus:
+def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.cli.common import connection
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import status as status_sql
@@ -69,7 +75,7 @@ def _read(settings: Settings, dead: int) -> DatabaseStatus:
     with connection(settings) as conn:
         return DatabaseStatus(
             settings.schema_,
-            status_sql.depths(conn, settings.schema_),
+            status_sql.depths(conn, settings.schema_, fresh=fresh),
             status_sql.ended(conn, settings.schema_),
             status_sql.parents(conn, settings.schema_),
             [one for one in needs_sql.needs(conn, settings.schema_) if one.away],
@@ -170,12 +176,16 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
             output.length(queue.oldest_due_s),
             output.count(queue.scheduled, "scheduled" in capped),
             *((_waiting(queue),) if gated else ()),
-            output.cell("?", "yellow") if queue.running is None else output.cell(output.count(queue.running), "blue"),
+            output.cell("?", "yellow")
+            if queue.running is None
+            else output.cell(output.count(queue.running, "running" in capped), "blue"),
             output.cell(output.count(queue.dead, "dead" in capped), "bold red" if queue.dead else ""),
             *_settings(queue, shown=bool(settings)),
         )
     if queues:
         out.print(table)
+        if age_s := max(queue.counted_s_ago or 0.0 for queue in queues):
+            out.print(f"counted {output.length(age_s)} ago; --fresh counts now", style="dim")
         if any(queue.running is None or queue.waiting is None for queue in queues):
             out.print("? means that counting took too long; an old transaction may hold back vacuum", style="yellow")
     else:

@@ -54,10 +54,13 @@ _OF_DATABASE: Final = (
     (
         "queue_jobs",
         "Jobs by queue and status: due (can run now), scheduled (due later), waiting (in a step, at a gate, or for a "
-        "need), running, dead. Counting stops at supervisor_queue_jobs_limit for each priority and status, so "
-        "a value at the limit means that many or more. Jobs that wait in a step until a set time share the limit of "
-        "scheduled jobs. Queues that neither handlers nor settings name are added up as "
-        "other.",
+        "need), running, dead. Counting stops at a limit: see supervisor_queue_jobs_at_least. Queues that neither "
+        "handlers nor settings name are added up as other.",
+        ("queue", "status"),
+    ),
+    (
+        "queue_jobs_at_least",
+        "1 if this value of supervisor_queue_jobs is a lower bound. Missing if it is exact.",
         ("queue", "status"),
     ),
     (
@@ -165,7 +168,10 @@ _OF_DATABASE: Final = (
     ("outbox_unled_parts", "Parts of the outbox without a running relay. Their events are not published."),
     ("outbox_relays", "Running relays, by state of their broker: up or down.", ("broker",)),
     ("inbox_parked", "Events from a broker that could not become a job."),
-    ("queue_jobs_limit", "Where counting stops in supervisor_queue_jobs, for each queue, priority and status."),
+    (
+        "queue_jobs_limit",
+        "Where counting stops in supervisor_queue_jobs, for due and for scheduled jobs of each queue and priority.",
+    ),
     ("queue_lanes", "Lanes in use: pairs of queue and priority. Jobs that run alone after a crash have their own."),
     ("table_rows", "Rows of a table, estimated by the server's statistics. history: all days together.", ("table",)),
     ("table_dead_rows", "Dead rows that vacuum has not removed yet, estimated by the server's statistics.", ("table",)),

@@ -20,7 +20,7 @@ from supervisor.control.selection import Selection, select
 from supervisor.dashboard.pages.jobs import SIZE
 from supervisor.dashboard.shared_answers import PATIENCE_S
 from supervisor.db.queries.dashboard import lane_count
-from supervisor.db.queries.status import PLANS
+from supervisor.db.queries.depths import PLANS
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane
 from tests.support import proc

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.gates import Gate
@@ -141,7 +142,7 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
     limit = 1000
     tables = frozenset({"job", "gated", "job_after", "gate_note", "step"})
     with db.connect(autocommit=False) as conn:
-        conn.execute(status_sql.PLANS)
+        conn.execute(depths_sql.PLANS)
         for name, most in (("gates", 9 * limit), ("waiting_depths", limit), ("lane_depths", 0)):
             asked = b"explain (analyze, format json) " + statement(name, "supervisor")
             [[[answer]]] = conn.execute(asked, {"limit": limit}).fetchall()
@@ -163,7 +164,7 @@ async def test_jobs_at_gates_are_told_by_queue_and_are_not_scheduled(db: Databas
     [capped] = status_sql.depths(conn, db.schema, most=1)
     assert (capped.waiting, capped.at_least) == (1, ["waiting"])
     async with await db.aconnect() as aconn:
-        [metric] = (await health_sql.depths(aconn, db.schema)).queues
+        [metric] = (await depths_sql.depths(aconn, db.schema)).queues
     assert (metric.waiting, metric.scheduled, metric.due) == (2, 1, 1)
 
 

@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries.database_health import HolderKind, TableHealth
 from supervisor.db.statements import statement
 from tests.support.database import Database
@@ -146,7 +147,7 @@ async def test_an_index_that_a_failed_build_left_is_invalid(db: Database) -> Non
 
 
 async def test_depths_are_counted_up_to_a_limit_however_many_there_are(db: Database) -> None:
-    insert(db, health_sql.MOST_COUNTED + 500)
+    insert(db, depths_sql.MOST_COUNTED + 500)
     insert(db, 7, queue="later", due_in_s=3600)
     db.execute(
         "insert into supervisor.lane (queue, priority) values ('default', 0), ('later', 0) on conflict do nothing"
@@ -158,10 +159,10 @@ async def test_depths_are_counted_up_to_a_limit_however_many_there_are(db: Datab
     )
     async with await db.aconnect() as conn:
         began = time.monotonic()
-        found = await health_sql.depths(conn, db.schema)
+        found = await depths_sql.depths(conn, db.schema)
         took = time.monotonic() - began
     by_queue = {depth.queue: depth for depth in found.queues}
-    assert by_queue["default"].due == health_sql.MOST_COUNTED == found.limit
+    assert by_queue["default"].due == depths_sql.MOST_COUNTED == found.limit
     assert by_queue["default"].running == 3
     assert 50 < (by_queue["default"].oldest_running_s or 0) < 90
     assert 50 < (by_queue["default"].oldest_due_s or 0) < 90
@@ -172,8 +173,8 @@ async def test_depths_are_counted_up_to_a_limit_however_many_there_are(db: Datab
 async def test_with_many_lanes_each_is_counted_less_far(db: Database) -> None:
     db.execute("insert into supervisor.lane (queue, priority) select 'q' || n, 0 from generate_series(1, 3000) n")
     async with await db.aconnect() as conn:
-        found = await health_sql.depths(conn, db.schema)
-    assert (found.lanes, found.limit, len(found.queues)) == (3000, health_sql.LEAST_COUNTED, 3000)
+        found = await depths_sql.depths(conn, db.schema)
+    assert (found.lanes, found.limit, len(found.queues)) == (3000, depths_sql.LEAST_COUNTED, 3000)
 
 
 def rows_read(plan: dict[str, Any]) -> int:
@@ -197,7 +198,7 @@ def test_looking_at_depths_reads_no_more_than_its_limit_however_many_jobs_wait(d
         db.execute("analyze supervisor.job")
     limit = 1000
     with db.connect(autocommit=False) as conn:
-        conn.execute(health_sql._PLANS)
+        conn.execute(depths_sql.PLANS)
         for name, most in (("lane_depths", 2 * limit), ("health_running", limit)):
             asked = b"explain (analyze, format json) " + statement(name, "supervisor")
             [[[answer]]] = conn.execute(asked, {"limit": limit}).fetchall()

@@ -7,7 +7,8 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.samples import Sample
 
-from supervisor.db.queries.database_health import Depth, Depths, HolderKind, SnapshotHolder, TableHealth
+from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
+from supervisor.db.queries.depths import Depth, Depths
 from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gate, Gates
 from supervisor.db.queries.queues import QueueSettings

@@ -15,6 +15,7 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.worker_reports import fleet
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
+from supervisor.db.queries import figures
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
@@ -30,7 +31,6 @@ MOST_SHOWN: Final = 200
 _REGISTER_EVERY_S: Final = 30.0
 _GATES_EVERY_S: Final = 5.0
 _MOST_COUNTED: Final = 1_000
-_LEAST_COUNTED: Final = 50
 _COUNTED_IN_ALL: Final = 40_000
 
 Lines: TypeAlias = dict[str, dict[str, list[int]]]
@@ -53,18 +53,23 @@ async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
     depths = matching(depths, text)
     shown = depths[:MOST_SHOWN]
     lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
-    waiting = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(gates_sql.waiting))
+    waiting, gates_age_s = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(_waiting))
     needs = await answers.pool.look(needs_sql.needs)
     return {
         "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
         "steps": None if waiting is None else _dicts(waiting.by_step),
         "needs": [one._asdict() | {"words": one.words, "away": one.away} for one in needs[:MOST_SHOWN]],
+        "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,
         "queues": [described(one, lines, settings.get(one.queue)) for one in shown],
         "left_out": len(depths) - len(shown),
     }
+
+
+def _waiting(conn: Conn, schema: str) -> tuple[gates_sql.Gates | None, float | None]:
+    return figures.GATES.shared(conn, schema) or (gates_sql.waiting(conn, schema), None)
 
 
 def _dicts(found: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
@@ -86,14 +91,13 @@ async def known(answers: SharedAnswers) -> tuple[list[QueueDepth], dict[str, Que
     running = Counter(job["queue"] for one in supervisors for worker in one["workers"] for job in worker["jobs"])
     for depth in depths:
         depth.running = running[depth.queue]
+        depth.at_least = [name for name in depth.at_least if name != "running"]
     return depths, settings, supervisors
 
 
 def counted(conn: Conn, schema: str) -> list[QueueDepth]:
     """Every queue in use, without its running jobs. Those whose jobs have waited longest come first."""
-    lanes = max(1, dashboard_sql.lane_count(conn, schema))
-    most = max(_LEAST_COUNTED, min(_MOST_COUNTED, _COUNTED_IN_ALL // lanes))
-    depths = status_sql.depths(conn, schema, most=most, running=False)
+    depths = status_sql.depths(conn, schema, most=_MOST_COUNTED, in_all=_COUNTED_IN_ALL, running=False)
     return sorted(depths, key=lambda one: (-(one.oldest_due_s or 0.0), one.queue))
 
 

@@ -29,8 +29,8 @@ from psycopg import AsyncConnection, Connection
 
 from supervisor.db.connections.link import connect, connect_sync, service_conninfo
 from supervisor.db.connections.service_connection import hang_up
+from supervisor.db.queries.depths import PLANS
 from supervisor.db.queries.operator import refusals
-from supervisor.db.queries.status import PLANS
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable
 

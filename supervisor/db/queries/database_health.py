@@ -1,40 +1,25 @@
-"""The state of the database and of the queue: numbers of jobs, dead rows, bloat, and what holds vacuum back.
-
-    depths         jobs that wait, are scheduled, run or are dead, by queue     every count has a limit
-    table_health   sizes, dead rows, bloat, vacuum; snapshots, slots            reads only statistics and catalogs
+"""The state of the database: sizes, dead rows, bloat, and what holds vacuum back.
 
 The parent uses this for /metrics at regular times. The doctor and the dashboard use it too.
 
-Always true: every statement has a limit on the rows that it reads, so a queue of ten million jobs costs no more than a
+Always true: the statements read only statistics and catalogs, so a queue of ten million jobs costs no more than a
 small one. No answer holds the text of a query or the data of a job. Sizes and bloat are estimates from the server's
 statistics. They show that something grows, but they are not exact.
 
-Elsewhere: numbers of jobs for `supervisor status`, which marks lower bounds (status.py); connections
-(db/connections/link.py).
+Elsewhere: numbers of jobs (depths.py); connections (db/connections/link.py).
 """
 
-from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
-from psycopg import AsyncConnection, errors
+from psycopg import AsyncConnection
 
 from supervisor.db.fetch import rows
 
-MOST_COUNTED: Final = 10_000
-"""The most jobs that are counted per lane, separately for due and for scheduled jobs."""
-LEAST_COUNTED: Final = 100
-MOST_COUNTED_IN_ALL: Final = 200_000
-"""The most jobs that are counted in all lanes together. With many lanes, the limit for each lane is lower."""
 MOST_HOLDERS: Final = 20
 OURS: Final = "pg-supervisor"
-_PLANS: Final = (
-    "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
-    "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
-)
-_PATIENCE: Final = ", set_config('statement_timeout', %s, true)"
 
 
 class HolderKind(StrEnum):
@@ -162,43 +147,6 @@ class TableHealth:
         )
 
 
-@dataclass(slots=True)
-class Depth:
-    """The numbers of jobs of one queue. Every count stops at a limit.
-
-    Attributes:
-        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
-        oldest_due_s: How many seconds the first due job has waited.
-        oldest_running_s: How many seconds ago the oldest run started.
-    """
-
-    queue: str
-    due: int = 0
-    scheduled: int = 0
-    waiting: int | None = 0
-    running: int | None = 0
-    dead: int = 0
-    oldest_due_s: float | None = None
-    oldest_running_s: float | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Depths:
-    """All queues in use. *limit* is the most jobs counted per lane, separately for due and for scheduled jobs."""
-
-    queues: tuple[Depth, ...] = ()
-    limit: int = MOST_COUNTED
-    lanes: int = 0
-
-
-@dataclass(slots=True)
-class _Found:
-    by_queue: dict[str, Depth] = field(default_factory=dict)
-
-    def __getitem__(self, queue: str) -> Depth:
-        return self.by_queue.setdefault(queue, Depth(queue))
-
-
 async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOST_HOLDERS) -> TableHealth:
     """Read the state of the queue's tables, and what keeps them from being vacuumed.
 
@@ -231,40 +179,3 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOS
 async def indexes(conn: AsyncConnection, schema: str) -> tuple[IndexFigures, ...]:
     """The indexes of the queue's tables, except those of the history."""
     return tuple(IndexFigures(*row) for row in await rows(conn, schema, "health_indexes"))
-
-
-async def depths(conn: AsyncConnection, schema: str, *, running_patience_s: float = 1.0) -> Depths:
-    """Count the jobs of each queue that wait, run or are dead. Every count has a limit.
-
-    The lanes are read from the table that the parents maintain. Counting running jobs and jobs at gates stops after
-    *running_patience_s*: while an old snapshot keeps dead rows, it may have to read many of them.
-    """
-    found = _Found()
-    async with conn.transaction():
-        await conn.execute(_PLANS)
-        [[lanes]] = await rows(conn, schema, "health_lanes")
-        limit = max(LEAST_COUNTED, min(MOST_COUNTED, MOST_COUNTED_IN_ALL // max(1, lanes)))
-        for queue, _, due, later, waited, in_steps, _ in await rows(conn, schema, "lane_depths", limit=limit):
-            depth = found[queue]
-            depth.due += due
-            depth.scheduled += later - in_steps
-            depth.waiting += in_steps
-            if waited is not None:
-                depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
-    running: list[Any] | None = None
-    waiting: list[Any] | None = None
-    with suppress(errors.QueryCanceled):
-        async with conn.transaction():
-            await conn.execute(_PLANS + _PATIENCE, (f"{max(1, int(running_patience_s * 1000))}ms",))
-            running = list(await rows(conn, schema, "health_running", limit=limit))
-            waiting = list(await rows(conn, schema, "waiting_depths", limit=limit))
-    for queue, count, since in running or ():
-        found[queue].running, found[queue].oldest_running_s = count, since
-    for queue, count in waiting or ():
-        found[queue].waiting += count
-    for depth in found.by_queue.values():
-        depth.running = depth.running if running is not None else None
-        depth.waiting = depth.waiting if waiting is not None else None
-    for queue, count in await rows(conn, schema, "dead_depths", limit=MOST_COUNTED):
-        found[queue].dead = count
-    return Depths(tuple(found.by_queue[queue] for queue in sorted(found.by_queue)), limit, lanes)

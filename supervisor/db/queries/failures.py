@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import rows, rows_sync
-from supervisor.db.queries.status import PLANS
+from supervisor.db.queries.depths import PLANS
 from supervisor.errors import InvalidJob
 from supervisor.runtime.formatting import count
 

@@ -16,7 +16,7 @@ from psycopg import AsyncConnection, Connection, errors
 from psycopg.rows import class_row
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.status import PLANS
+from supervisor.db.queries.depths import PLANS
 from supervisor.db.schema.constants import GATES
 from supervisor.db.statements import statement
 from supervisor.model.steps import WAITS

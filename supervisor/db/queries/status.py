@@ -3,29 +3,23 @@
 Always true: every count has a limit, so a queue of ten million jobs costs no more than a small one. Plans are pinned,
 so missing or old statistics cannot turn a statement into a table scan.
 
-Elsewhere: the connection and its errors, single jobs (operator.py); output (cli/status.py).
+Elsewhere: counting (depths.py); the connection and its errors, single jobs (operator.py); output (cli/status.py).
 """
 
+import sys
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from psycopg import Connection, errors
 from psycopg.rows import class_row
 
-from supervisor.db.fetch import FetchedRow, rows_sync
+from supervisor.db.fetch import rows_sync
+from supervisor.db.queries import figures
 from supervisor.db.queries import queues as queues_sql
+from supervisor.db.queries.depths import MOST_COUNTED, MOST_COUNTED_IN_ALL, Depth, depths_sync
 from supervisor.db.statements import statement
-
-MOST_COUNTED: Final = 10_000
-"""The most jobs that are counted per lane. There may be more."""
-_PATIENCE: Final = "2s"
-PLANS: Final = (
-    "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
-    "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
-)
-"""Makes the server use the indexes for the rest of a transaction."""
 
 
 @dataclass(slots=True)
@@ -37,6 +31,7 @@ class QueueDepth:
         waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
         oldest_due_s: How many seconds the first due job has waited.
         at_least: The names of the counts that are lower bounds.
+        counted_s_ago: The age of the counts, if a supervisor has made them. None: they were made now.
     """
 
     queue: str
@@ -51,6 +46,7 @@ class QueueDepth:
     rate_limit: int | None = None
     rate_period_s: float | None = None
     at_least: list[str] = field(default_factory=list)
+    counted_s_ago: float | None = None
 
 
 @dataclass(slots=True)
@@ -96,58 +92,49 @@ class DeadJob:
     last_error: str | None
 
 
-def depths(conn: Connection, schema: str, *, most: int = MOST_COUNTED, running: bool = True) -> list[QueueDepth]:
-    """Count the jobs of every queue in use. The queues are sorted by name, and every count has a limit.
+def depths(
+    conn: Connection,
+    schema: str,
+    *,
+    most: int = MOST_COUNTED,
+    in_all: int = MOST_COUNTED_IN_ALL,
+    running: bool = True,
+    fresh: bool = False,
+) -> list[QueueDepth]:
+    """The numbers of jobs of every queue in use, sorted by name. They are counted unless a supervisor has done that.
 
     Args:
-        most: The most jobs that are counted per lane.
-        running: Whether to count running jobs too. Otherwise their number is None.
+        most: The most jobs to count per lane; *in_all*: in all lanes together.
+        running: Whether running jobs are needed too. Otherwise their number may be None.
+        fresh: Count in any case, and up to *most* in each lane.
     """
-    register_lanes(conn, schema)
-    found: dict[str, QueueDepth] = {}
-    with conn.transaction():
-        conn.execute(PLANS)
-        for queue, _, due, later, waited, in_steps, more in rows_sync(conn, schema, "lane_depths", limit=most + 1):
-            depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
-            depth.due += min(due, most)
-            depth.scheduled += min(later - in_steps, most)
-            depth.waiting += min(in_steps, most)
-            if waited is not None:
-                depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
-            for name, capped in (("due", due > most), ("scheduled", later > most), ("waiting", more)):
-                if capped and name not in depth.at_least:
-                    depth.at_least.append(name)
-    if running:
-        counts = _patiently(conn, schema, "running_depths", MOST_COUNTED + 1)
-        for queue, count in counts or ():
-            found.setdefault(queue, QueueDepth(queue)).running = count
-        for depth in found.values():
-            depth.running = depth.running if counts is not None else None
-    parked = _patiently(conn, schema, "waiting_depths", most + 1)
-    for depth in found.values():
-        depth.waiting = depth.waiting if parked is not None else None
-    for queue, count in parked or ():
-        depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
-        depth.waiting = (depth.waiting or 0) + min(count, most)
-        if count > most and "waiting" not in depth.at_least:
-            depth.at_least.append("waiting")
-    at_gates = _patiently(conn, schema, "later_at_gates", MOST_COUNTED + 1) if parked else []
-    for queue, count, more in [(queue, 0, True) for queue, _ in parked or ()] if at_gates is None else at_gates:
-        depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
-        depth.scheduled += min(count, most)
-        if (more or count > most) and "scheduled" not in depth.at_least:
-            depth.at_least.append("scheduled")
-    for queue, count in rows_sync(conn, schema, "dead_depths", limit=MOST_COUNTED + 1):
-        depth = found.setdefault(queue, QueueDepth(queue, running=0 if running else None))
-        depth.dead = min(count, MOST_COUNTED)
-        if count > MOST_COUNTED:
-            depth.at_least.append("dead")
+    shared = None if fresh else figures.DEPTHS.shared(conn, schema)
+    if shared is None:
+        register_lanes(conn, schema)
+        counted = depths_sync(conn, schema, most=most, in_all=sys.maxsize if fresh else in_all, running=running)
+        found = {one.queue: _shown(one, None) for one in counted.queues}
+    else:
+        found = {one.queue: _shown(one, shared[1]) for one in shared[0].queues}
     for one in queues_sql.settings(conn, schema):
         depth = found.setdefault(one.name, QueueDepth(one.name))
         depth.paused = one.paused
         depth.max_running = one.max_running
         depth.rate_limit, depth.rate_period_s = one.rate_limit, one.rate_period_s
     return [found[queue] for queue in sorted(found)]
+
+
+def _shown(one: Depth, age_s: float | None) -> QueueDepth:
+    return QueueDepth(
+        one.queue,
+        due=one.due,
+        scheduled=one.scheduled + one.later_at_gates,
+        waiting=one.waiting,
+        running=one.running,
+        dead=one.dead,
+        oldest_due_s=one.oldest_due_s,
+        at_least=list(dict.fromkeys("scheduled" if name == "later_at_gates" else name for name in one.at_least)),
+        counted_s_ago=age_s,
+    )
 
 
 def register_lanes(conn: Connection, schema: str) -> None:
@@ -158,16 +145,6 @@ def register_lanes(conn: Connection, schema: str) -> None:
     """
     with suppress(errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction), conn.transaction():
         conn.execute(statement("discover", schema))
-
-
-def _patiently(conn: Connection, schema: str, name: str, limit: int) -> list[FetchedRow] | None:
-    """The rows of a statement that many dead rows can make slow. None if it took too long."""
-    try:
-        with conn.transaction():
-            conn.execute(PLANS + ", set_config('statement_timeout', %s, true)", (_PATIENCE,))
-            return rows_sync(conn, schema, name, limit=limit)
-    except errors.QueryCanceled:
-        return None
 
 
 def ended(conn: Connection, schema: str) -> EndedCounts:

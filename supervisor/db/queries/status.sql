@@ -1,26 +1,9 @@
--- running_depths: count the claimed jobs of each queue.
---
--- Params   limit: the most rows read per lane, from its start, where claimed jobs are.
--- Returns  queue, count. A queue without claimed jobs is missing.
--- Locks    none.
--- Index    job_lane from its start. Before a lane's low-water mark there may be many dead rows that an old snapshot
---          keeps from being vacuumed. They make this count slow, so the caller limits the time.
-select l.queue, count(*)
-  from {schema}.lane l
- cross join lateral (
-       select j.lease from {schema}.job j
-        where j.queue = l.queue and j.priority = l.priority and j.run_at <= now()
-        order by j.run_at, j.id + 0 limit %(limit)s) x
- where x.lease is not null
- group by l.queue
-
-
 -- ended_depths: count the jobs that have ended.
 --
 -- Params   limit: the limit of each count; a count of limit means "or more".
 -- Returns  one row: dead, cancelled, done (only jobs that the history still has).
 -- Locks    none.
-select (select count(*) from (select from {schema}.dead_letter where status = 'dead' limit %(limit)s) x),
+select (select count(*) from (select from {schema}.dead_letter where status || '' = 'dead' order by finished_at limit %(limit)s) x),
        (select count(*) from (select from {schema}.dead_letter where status = 'cancelled' limit %(limit)s) x),
        (select count(*) from (select from {schema}.history limit %(limit)s) x)
 
@@ -30,10 +13,10 @@ select (select count(*) from (select from {schema}.dead_letter where status = 'd
 -- Params   limit: how many.
 -- Returns  id, kind, queue, reason, attempts, crashes, finished_at, last_error; latest first.
 -- Locks    none.
--- Index    dead_letter_finished.
+-- Index    dead_letter_dead.
 select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, left(d.last_error, 2000) as last_error
   from {schema}.dead_letter d
- where d.status = 'dead'
+ where d.status || '' = 'dead'
  order by d.finished_at desc
  limit %(limit)s
 

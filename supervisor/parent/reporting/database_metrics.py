@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final
 
-from supervisor.db.queries.database_health import Depths, HolderKind, SnapshotHolder, TableHealth
+from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
+from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gates
@@ -51,8 +52,10 @@ def of_queues(depths: Depths) -> Values:
         if any(getattr(depth, status) is None for depth in depths.queues):  # counting took too long
             jobs = {key: value for key, value in jobs.items() if key[1] != status}
             oldest = {key: value for key, value in oldest.items() if key[1] != status}
+    cut = {(bounded_label("queue", depth.queue), status) for depth in depths.queues for status in depth.at_least}
     return {
         "queue_jobs": jobs,
+        "queue_jobs_at_least": {key: 1.0 for key in jobs if key in cut},
         "queue_oldest_seconds": oldest,
         "queue_jobs_limit": {(): depths.limit},
         "queue_lanes": {(): depths.lanes},

@@ -7,6 +7,9 @@ At rest (parent/idle.py) this happens 2.5 times less often. A scrape reads nothi
 for three intervals. If the database does not answer, they are left off the page after that, and the age of the last
 refresh goes on growing.
 
+Supervisors take turns at the counts that cost much (db/queries/figures.py). One without /metrics counts only the
+queues, for `status` and the dashboard, and only once a minute while that is cheap.
+
 Always true: a slow query here delays neither a renewal nor a poll.
 
 Elsewhere: the figures (db/queries/database_health.py); how they are shown (database_metrics.py, metrics/gauges.py).
@@ -17,17 +20,15 @@ import random
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, TypeVar
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import database_health as health_sql
-from supervisor.db.queries import failures as failures_sql
 from supervisor.db.queries import forecast as forecast_sql
-from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import needs as needs_sql
-from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import schedules as schedules_sql
+from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, Figure
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
@@ -48,8 +49,10 @@ from supervisor.parent.reporting.throughput import Throughput
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
+T = TypeVar("T")
+
+_UNLISTED_EVERY_S: Final = 60.0
 _TABLES_EVERY: Final = 6
-_MOST_FAILURES: Final = 100
 _GOOD_FOR: Final = 3
 _AT_REST: Final = 2.5
 _SLACK_S: Final = 1.0
@@ -88,6 +91,8 @@ class MetricsRefresh:
         self._now = now
         self._read_at = {"queues": now(), "tables": now()}
         self._tables_due = 0.0
+        self._unlisted_due = 0.0
+        self._cheap: set[str] = set()
         self._repeats = LogThrottle(_LOG_AGAIN_S)
         facts.ask(self._ages)
 
@@ -100,6 +105,8 @@ class MetricsRefresh:
                 await self._periodic.run(self._queues, "watch")
                 if self._now() >= self._tables_due:
                     await self._periodic.run(self._tables, "watch")
+            elif self._now() >= self._unlisted_due:
+                await self._periodic.run(self._for_others, "watch")
             self._now_awake.clear()
             await self._idle.wait(self._now_awake, self._every * random.uniform(0.9, 1.1), self._every * _AT_REST)
 
@@ -108,10 +115,29 @@ class MetricsRefresh:
         self._tally.take()
         await self._tally.write()
 
+    async def _figure(self, figure: Figure[T], every_s: float) -> tuple[T, float]:
+        """Return what another supervisor has counted, and its age in seconds. Count if it is this one's turn."""
+        call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap
+        if not was_cheap and (shared := await call(lambda conn: figure.shared_or_turn(conn, schema, every_s))):
+            return shared
+        counted = await call(lambda conn: figure.count(conn, schema))
+        costly = figure.is_costly(counted)
+        if costly or not was_cheap:
+            self._cheap.discard(figure.name)
+            await call(lambda conn: figure.share(conn, schema, counted, _GOOD_FOR * every_s + _SLACK_S))
+        if not costly:
+            self._cheap.add(figure.name)
+        return counted, 0.0
+
+    async def _for_others(self) -> None:
+        await self._figure(DEPTHS, self._every)
+        if DEPTHS.name in self._cheap:
+            self._unlisted_due = self._now() + _UNLISTED_EVERY_S
+
     async def _queues(self) -> None:
-        found = await self._link.call(lambda conn: health_sql.depths(conn, self._schema))
+        found, age_s = await self._figure(DEPTHS, self._every)
         settings = await self._link.call(lambda conn: queues_sql.settings_async(conn, self._schema))
-        outbox = await self._link.call(lambda conn: outbox_sql.state_async(conn, self._schema))
+        outbox, _ = await self._figure(OUTBOX, self._every)
         entries = await self._link.call(lambda conn: schedules_sql.counts(conn, self._schema, late_s=LATE_S))
         needs = await self._link.call(lambda conn: needs_sql.needs_async(conn, self._schema))
         values = {**of_queues(found), **of_settings(settings, found), **of_outbox(outbox), **of_schedules(entries)}
@@ -119,17 +145,15 @@ class MetricsRefresh:
         if self._target_age_s is not None:
             recent = await self._link.call(lambda conn: forecast_sql.recent_async(conn, self._schema))
             values |= of_wanted(recent, settings, found, self._slots, self._target_age_s)
-        self._put("queues", values, self._every)
+        self._put("queues", values, self._every, age_s)
 
     async def _tables(self) -> None:
         found = await self._link.call(lambda conn: health_sql.table_health(conn, self._schema))
-        waiting = await self._link.call(lambda conn: gates_sql.waiting_async(conn, self._schema))
-        failures = await self._link.call(
-            lambda conn: failures_sql.failures_async(conn, self._schema, limit=_MOST_FAILURES)
-        )
+        waiting, age_s = await self._figure(GATES, self._every * _TABLES_EVERY)
+        failures, _ = await self._figure(FAILURES, self._every * _TABLES_EVERY)
         now = datetime.fromtimestamp(found.server_now, UTC)
         values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now)}
-        self._put("tables", values, self._every * _TABLES_EVERY)
+        self._put("tables", values, self._every * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
         oldest = found.oldest
         if oldest is not None and (oldest.age_s or 0.0) > _OLD_S:
@@ -146,8 +170,8 @@ class MetricsRefresh:
                 remedy="see what it does; end it with pg_terminate_backend or ROLLBACK PREPARED",
             )
 
-    def _put(self, figures: str, values: Values, every_s: float) -> None:
-        self._read_at[figures] = self._now()
+    def _put(self, figures: str, values: Values, every_s: float, age_s: float) -> None:
+        self._read_at[figures] = self._now() - age_s
         self._facts.put(figures, values, good_for_s=_GOOD_FOR * every_s + _SLACK_S)
 
     def _ages(self) -> Values:

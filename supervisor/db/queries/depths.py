@@ -1,0 +1,188 @@
+"""Counts the jobs of each queue, for /metrics, `supervisor status`, the dashboard and Django's admin.
+
+Each status has a budget of rows, which the lanes share. If few lanes use up their share, these get all of it.
+
+Always true: a count is exact, or `at_least` names it, or it is None. A queue of ten million jobs costs no more than a
+small one. Plans are pinned, so missing or old statistics cannot turn a statement into a table scan.
+
+Elsewhere: how one supervisor counts for all (figures.py).
+"""
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
+
+from psycopg import AsyncConnection, Connection, errors
+
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
+
+T = TypeVar("T")
+
+MOST_COUNTED: Final = 10_000
+"""The most jobs of one status that are counted per lane."""
+LEAST_COUNTED: Final = 100
+MOST_COUNTED_IN_ALL: Final = 200_000
+"""The most jobs of one status that are counted in all lanes together, unless there are thousands of lanes."""
+PLANS: Final = (
+    "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
+    "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
+)
+"""Makes the server use the indexes for the rest of a transaction."""
+_HASTY_PLANS: Final = PLANS + ", set_config('statement_timeout', '2s', true)"
+
+
+@dataclass(slots=True)
+class Depth:
+    """The numbers of jobs of one queue.
+
+    Attributes:
+        scheduled: Jobs that are due later, and wait for nothing else.
+        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
+        later_at_gates: Those of them that are at a gate, and due later too.
+        oldest_due_s: How many seconds the first due job has waited.
+        oldest_running_s: How many seconds ago the oldest run started.
+        at_least: The names of the counts that are lower bounds.
+    """
+
+    queue: str
+    due: int = 0
+    scheduled: int = 0
+    waiting: int | None = 0
+    running: int | None = 0
+    dead: int = 0
+    later_at_gates: int = 0
+    oldest_due_s: float | None = None
+    oldest_running_s: float | None = None
+    at_least: list[str] = field(default_factory=list)
+
+    def add(self, name: str, jobs: int, limit: int, *, more: bool = False) -> None:
+        """Add *jobs*, up to *limit*, to the count *name*. *more*: there may be others."""
+        setattr(self, name, getattr(self, name) + min(jobs, limit))
+        if (more or jobs > limit) and name not in self.at_least:
+            self.at_least.append(name)
+
+
+@dataclass(frozen=True, slots=True)
+class Depths:
+    """All queues in use, by name. *limit* is the most due jobs, and the most scheduled ones, counted per lane."""
+
+    queues: tuple[Depth, ...] = ()
+    limit: int = MOST_COUNTED
+    lanes: int = 0
+
+
+class _Question(NamedTuple):
+    """A statement. If it is *hasty*, dead rows can make it slow, and then its answer is None."""
+
+    name: str
+    limit: int
+    hasty: bool
+
+
+_Counting: TypeAlias = Generator[_Question, list[FetchedRow] | None, T]
+
+
+class _ByQueue(dict[str, Depth]):
+    def __missing__(self, queue: str) -> Depth:
+        return self.setdefault(queue, Depth(queue))
+
+
+async def depths(conn: AsyncConnection, schema: str) -> Depths:
+    """Count the jobs of the lanes that are registered, and all dead ones."""
+    counting, answer = _count(MOST_COUNTED, MOST_COUNTED_IN_ALL, running=True), None
+    while isinstance(asked := _next(counting, answer), _Question):
+        try:
+            async with conn.transaction():
+                await conn.execute(_HASTY_PLANS if asked.hasty else PLANS)
+                answer = await rows(conn, schema, asked.name, limit=asked.limit)
+        except errors.QueryCanceled:
+            if not asked.hasty:
+                raise
+            answer = None
+    return asked
+
+
+def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, running: bool) -> Depths:
+    """Do what `depths` does, for *most* queued jobs of a lane and *in_all* together, and *running* ones if asked."""
+    counting, answer = _count(most, in_all, running=running), None
+    while isinstance(asked := _next(counting, answer), _Question):
+        try:
+            with conn.transaction():
+                conn.execute(_HASTY_PLANS if asked.hasty else PLANS)
+                answer = rows_sync(conn, schema, asked.name, limit=asked.limit)
+        except errors.QueryCanceled:
+            if not asked.hasty:
+                raise
+            answer = None
+    return asked
+
+
+def _next(counting: _Counting[Depths], answer: list[FetchedRow] | None) -> _Question | Depths:
+    try:
+        return counting.send(answer)
+    except StopIteration as end:
+        return cast(Depths, end.value)
+
+
+def _count(most: int, in_all: int, *, running: bool) -> _Counting[Depths]:
+    found = _ByQueue()
+    lanes = sum(row[0] for row in (yield _Question("health_lanes", 0, False)) or ())
+
+    queued, due_limit = yield from _within(
+        "lane_depths", lanes, most, in_all, lambda row, limit: max(row[2:4]) > limit, hasty=False
+    )
+    for queue, _, due, later, waited, in_steps, more in queued or ():
+        depth = found[queue]
+        depth.add("due", due, due_limit)
+        depth.add("scheduled", later - in_steps, due_limit, more=later > due_limit)
+        depth.add("waiting", in_steps, due_limit, more=more)
+        if waited is not None:
+            depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
+
+    claimed = None
+    if running:
+        claimed, limit = yield from _within("health_running", lanes, MOST_COUNTED, in_all, lambda row, _: row[3])
+        for queue, jobs, ran_s, more in claimed or ():
+            found[queue].add("running", jobs, limit, more=more)
+            if ran_s is not None:
+                found[queue].oldest_running_s = max(ran_s, found[queue].oldest_running_s or 0.0)
+
+    parked, limit = yield from _within("waiting_depths", lanes, most, in_all, lambda row, limit: row[1] > limit)
+    for queue, jobs in parked or ():
+        found[queue].add("waiting", jobs, limit)
+    at_gates = parked
+    if parked:  # each of these rows costs several look-ups
+        at_gates, limit = yield from _within(
+            "later_at_gates", len(parked), MOST_COUNTED, in_all // 4, lambda row, _: row[2]
+        )
+    for queue, jobs, more in [(queue, 0, True) for queue in found] if at_gates is None else at_gates:
+        found[queue].add("later_at_gates", jobs, limit, more=more)
+
+    # Queues with dead jobs may have no lane any more, so their number is not known: begin with the least share.
+    dead, limit = yield from _within("dead_depths", in_all, MOST_COUNTED, in_all, lambda row, limit: row[1] > limit)
+    for queue, jobs in dead or ():
+        found[queue].add("dead", jobs, limit)
+
+    for depth in found.values():
+        depth.add("dead", 0, 0, more=dead is None)
+        depth.running = None if claimed is None else depth.running
+        depth.waiting = None if parked is None else depth.waiting
+    return Depths(tuple(found[queue] for queue in sorted(found)), due_limit, lanes)
+
+
+def _within(
+    name: str, lanes: int, most: int, in_all: int, is_cut: Callable[[FetchedRow, int], bool], *, hasty: bool = True
+) -> _Counting[tuple[list[FetchedRow] | None, int]]:
+    """Ask the statement *name* within the budget *in_all*. Return its rows, and the limit up to which they count."""
+
+    def share(among: int) -> int:
+        return min(most, max(LEAST_COUNTED, in_all // max(1, among)))
+
+    limit = share(lanes)
+    answer = yield _Question(name, limit + 1, hasty)
+    cut = sum(is_cut(row, limit) for row in answer or ())
+    if cut and share(cut) >= min(most, 2 * limit) > limit:
+        further = yield _Question(name, share(cut) + 1, hasty)
+        if further is not None:
+            return further, share(cut)
+    return answer, limit

@@ -1,0 +1,94 @@
+"""Counts that cost much are made by one supervisor for all who look. Cheap ones are made by whoever needs them.
+
+    a supervisor counts --it has read many rows--> the table figure --> other supervisors, `status`, the dashboard
+
+There is no leader. The first supervisor that finds a figure older than its interval takes the turn.
+
+Always true: a shared figure comes with its age. If none is recent, the reader counts. So a small database shows each
+change at once, and no figure outlives the supervisors by more than a minute.
+
+Elsewhere: when supervisors count (parent/reporting/metrics_refresh.py).
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, Generic, TypeVar
+
+from psycopg import AsyncConnection, Connection
+from pydantic import TypeAdapter, ValidationError
+
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
+from supervisor.db.queries import depths, failures, gates, outbox
+from supervisor.db.statements import statement
+
+T = TypeVar("T")
+
+COSTLY_ROWS: Final = 5_000
+_ROWS_OF_A_LANE: Final = 25  # what the look-ups for an empty lane cost
+_MOST_FAILURES: Final = 100
+_LONGEST_S: Final = 60.0
+
+
+@dataclass(frozen=True)
+class Figure(Generic[T]):
+    """Something to count: its type is *form*, and *cost* says how many rows were read for it."""
+
+    name: str
+    form: Any
+    count: Callable[[AsyncConnection, str], Awaitable[T]]
+    cost: Callable[[T], int]
+
+    @cached_property
+    def _json(self) -> TypeAdapter[T]:
+        return TypeAdapter(self.form)
+
+    def shared(self, conn: Connection, schema: str) -> tuple[T, float] | None:
+        """What a supervisor has counted lately, and how many seconds ago. None: the caller must count."""
+        return self._read(rows_sync(conn, schema, "figure", name=self.name))
+
+    async def shared_or_turn(self, conn: AsyncConnection, schema: str, every_s: float) -> tuple[T, float] | None:
+        """Do what `shared` does, for a supervisor that asks about *every_s*. After None, it must call `share`."""
+        found = await rows(conn, schema, "figure_or_turn", name=self.name, every_s=0.8 * every_s, good_s=2 * every_s)
+        return self._read(found)
+
+    async def share(self, conn: AsyncConnection, schema: str, counted: T, good_s: float) -> None:
+        """Store what was *counted* if it is costly. Otherwise remove the earlier figure."""
+        value = self._json.dump_json(counted).decode() if self.is_costly(counted) else None
+        parameters = {"name": self.name, "value": value, "good_s": min(good_s, _LONGEST_S)}
+        await conn.execute(statement("share_figure", schema), parameters)
+
+    def is_costly(self, counted: T) -> bool:
+        """Whether others should not count this again."""
+        return self.cost(counted) >= COSTLY_ROWS
+
+    def _read(self, found: list[FetchedRow]) -> tuple[T, float] | None:
+        try:
+            return (self._json.validate_json(found[0][0]), found[0][1]) if found else None
+        except ValidationError:  # another release has stored another form
+            return None
+
+
+def _cost_of_depths(found: depths.Depths) -> int:
+    return _ROWS_OF_A_LANE * found.lanes + sum(
+        COSTLY_ROWS if one.waiting is None or one.running is None else one.due + one.scheduled + one.waiting + one.dead
+        for one in found.queues
+    )
+
+
+def _cost_of_gates(found: gates.Gates | None) -> int:
+    return COSTLY_ROWS if found is None else sum(one.jobs for one in (found.by_gate | found.by_step).values())
+
+
+async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.Failure]:
+    """The failures without their texts, which must leave the database when their jobs are erased."""
+    found = await failures.failures_async(conn, schema, limit=_MOST_FAILURES)
+    return [one._replace(message="", place="") for one in found]
+
+
+DEPTHS: Final = Figure("depths", depths.Depths, depths.depths, _cost_of_depths)
+GATES: Final = Figure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
+OUTBOX: Final = Figure("outbox", outbox.OutboxState, outbox.state_async, lambda found: found.pending + found.parked)
+FAILURES: Final = Figure(
+    "failures", list[failures.Failure], _count_failures, lambda found: sum(one.dead + one.retried for one in found)
+)
