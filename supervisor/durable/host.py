@@ -52,6 +52,10 @@ class HostedRun(Protocol):
         """Ask the handler to stop."""
         ...
 
+    def lost_program(self, error: BaseException) -> bool:
+        """Whether *error* may come from the stop of the service, which has ended a program. The run is then stopped."""
+        ...
+
     def check_whole(self) -> None:
         """Raise CancelledError if the work of the run may be incomplete, because its programs were ended."""
         ...

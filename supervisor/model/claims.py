@@ -15,6 +15,9 @@ EPOCH: Final = "1970-01-01 00:00:00.000000+00"
 _AT: Final = "%Y-%m-%d %H:%M:%S.%f+00"
 _ZERO: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
+CLAIM_BYTES: Final = 16 * 2**20
+"""A claim returns no further large payload once it has so many bytes of them."""
+
 
 class Mark(NamedTuple):
     """A place in a lane: run_at as UTC text of fixed width, and the id. Marks compare in the order of the lane."""
@@ -106,6 +109,8 @@ class WorkAnswer(NamedTuple):
     limited: frozenset[str] = frozenset()  # the queues in the call that have a limit
     blocked: bool = False  # jobs are due that wait for a permit of their queue: claim again soon
     left: bool = False  # jobs are due that could have a permit, but *hands* did not allow more
+    bytes: int = 0  # the size of the large payloads of *jobs*
+    unloaded: tuple[ClaimedJob, ...] = ()  # further jobs, whose payloads were beyond CLAIM_BYTES: release them
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,13 @@ MAX_DELAY_S: Final = 366 * 86_400.0
 #: The most bytes of the name of something that jobs need.
 MAX_NEED_BYTES: Final = 200
 
+#: The error of a run that outlasted the replacement of its worker. `move_jobs` knows it by the words before the colon.
+RECYCLED: Final = (
+    "interrupted (recycle): its worker had reached a limit and was replaced. From the third time in a row, this uses "
+    "an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, _MAX_AGE_S), or "
+    "divide the job into steps"
+)
+
 _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
 _MAX_FRAMES: Final = 20

@@ -122,7 +122,10 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     ),
     JobEvent.RELEASED: RunEnd(Move(Status.QUEUED, attempts=-1), "put back before it started"),
     JobEvent.INTERRUPTED: RunEnd(
-        Move(Status.QUEUED, attempts=-1), "attempt {attempt} was interrupted: not counted", ("info", "job.interrupted")
+        Move(Status.QUEUED, attempts=-1),
+        "attempt {attempt} was interrupted: not counted",
+        ("info", "job.interrupted"),
+        "attempts",
     ),
     JobEvent.CRASHED: RunEnd(
         Move(Status.QUEUED, attempts=-1, crashes=+1, later=True),

@@ -20,6 +20,7 @@ import itertools
 import multiprocessing.util
 import operator
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -58,6 +59,10 @@ class Marks:
 
     def was_ended(self, pid: int) -> bool:
         """Whether the program *pid* was ended because the caller's run must stop."""
+        raise NotImplementedError
+
+    def terminated(self, pid: int) -> None:
+        """Learn that the caller has waited for the program *pid*, and that SIGTERM has ended it."""
         raise NotImplementedError
 
     def note(self, pid: int, mark: int) -> None:
@@ -162,6 +167,8 @@ def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **opti
     if _marks is None or (_marks.was_ended(self.pid) and not _communicating()):  # the handler is cleaning up
         return wait(self, *arguments, **options)
     code = wait(self, *arguments, **options)
+    if code in (-signal.SIGTERM, 128 + signal.SIGTERM):  # the latter from a shell
+        _marks.terminated(self.pid)
     if _marks.was_ended(self.pid):
         raise asyncio.CancelledError(f"the job must stop, and its program {self.pid} was ended")
     return code

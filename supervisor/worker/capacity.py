@@ -2,6 +2,7 @@
 
     the time that recent jobs took --> how many may wait: as many as start within a moment
     the last claim                 --> how many may start in one slot, if a batch handler takes them together
+    the size of its payloads       --> how many fit into half of CLAIM_BYTES
 
 Always true: a job that waits here cannot be claimed by another worker, which may be idle. So few wait, and those that
 would wait too long go back to the queue.
@@ -14,6 +15,7 @@ import time
 from typing import Final
 
 from supervisor.model.batch import MAX_BATCH
+from supervisor.model.claims import CLAIM_BYTES
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 
 _PREFETCH_FOR_S: Final = 0.05
@@ -21,6 +23,7 @@ _REFILL_FOR_S: Final = 0.01
 _LIMITED_FOR_S: Final = 0.05
 _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
+_ANY_NUMBER: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
 
 
@@ -43,6 +46,7 @@ class Capacity:
         self._mean_s = 0.0  # how long recent jobs ran: an exponential mean
         self._least_mean_s = 0.0  # its lowest value since the last tick
         self._ticked_at = 0.0
+        self._fitting = _ANY_NUMBER  # how many jobs a claim may take, by the size of recent payloads
 
     def ended(self, took_s: float, at: float) -> None:
         """Note that a job has ended."""
@@ -63,9 +67,16 @@ class Capacity:
         """
         if self.per_slot > 1:  # none for later, since a later claim may fill a batch
             most = self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH  # as many as the scoreboard holds
-            return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running))
+            return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running, self._fitting))
         prefetch = self._prefetch_now()
-        return 0 if waiting > self._low(prefetch) else max(0, self.slots + prefetch - used - waiting)
+        if waiting > self._low(prefetch) or 2 * waiting > self._fitting:
+            return 0
+        return max(0, min(self.slots + prefetch - used - waiting, self._fitting))
+
+    def learn_sizes(self, claimed: int, size: int) -> None:
+        """Note that the large payloads of so many *claimed* jobs have *size* bytes. After them, claims grow slowly."""
+        fitting = claimed * CLAIM_BYTES // (2 * size) if size else _ANY_NUMBER
+        self._fitting = max(1, min(2 * self._fitting, fitting))
 
     def _prefetch_now(self) -> int:
         """How many jobs may wait here now, judged by how long recent jobs ran.

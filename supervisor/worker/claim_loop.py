@@ -25,7 +25,7 @@ from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer
+from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import jitter
@@ -57,7 +57,7 @@ class JobExecutor(Protocol):
     def limited_room(self) -> int: ...
     def free_slots(self) -> int: ...
     def held_by_queue(self) -> Counter[str]: ...
-    def take(self, jobs: list[ClaimedJob], limited: Set[str], claim_sent: float) -> None: ...
+    def take(self, jobs: list[ClaimedJob], limited: Set[str], claim_sent: float, size: int = 0) -> None: ...
     def take_alone(self, job: ClaimedJob, claim_sent: float) -> None: ...
     def held(self) -> list[Run]: ...
     def forget(self, runs: list[Run]) -> None: ...
@@ -394,7 +394,7 @@ class ClaimLoop:
         if self._claiming and self.executor is not None:
             self.executor.take([job], self._limited, sent)
         else:
-            self._release_claimed([job])
+            self._release_claimed([job], "drain")
         await asyncio.sleep(0)  # let the job start before the parent hears of it: its caller may be waiting
         self._on_short(None, True, False)
         return True
@@ -414,13 +414,17 @@ class ClaimLoop:
         self._limited = answer.limited
         if answer.jobs and self.executor is not None:
             if self._claiming:
-                self.executor.take(answer.jobs, answer.limited, sent)
+                self.executor.take(answer.jobs, answer.limited, sent, answer.bytes)
             else:
-                self._release_claimed(answer.jobs)
+                self._release_claimed(answer.jobs, "drain")
+        if answer.unloaded:
+            self._release_claimed(answer.unloaded, "size")
+            for job in answer.unloaded:
+                self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
 
     def _claimed(self, lanes: list[Lane], answer: WorkAnswer, lookback_s: float) -> None:
         self._marks.learn(lanes, answer, lookback_s)
-        if answer.short:
+        if answer.short and not answer.unloaded:
             self._counts.found_nothing()
             self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
             if answer.left:
@@ -429,12 +433,12 @@ class ClaimLoop:
             self._should_claim = True
             self._on_full()
 
-    def _release_claimed(self, claimed: list[ClaimedJob]) -> None:
-        """Release the jobs of a claim that was under way when the drain began."""
+    def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
+        """Release jobs of a claim: it was under way when the drain began, or their payloads did not fit."""
         for job in claimed:
             number = self._counts.queue_number(job.queue)
             run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
-            run.outcome = Outcome(JobEvent.RELEASED, reason="drain")
+            run.outcome = Outcome(JobEvent.RELEASED, reason=reason)
             self.returned(run)
 
     def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:

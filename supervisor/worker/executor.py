@@ -214,14 +214,18 @@ class Executor:
         """All runs whose handlers have not returned, started or not."""
         return [*self.running.values(), *self._backlog]
 
-    def take(self, jobs: list[ClaimedJob], limited: Set[str] = frozenset(), claim_sent: float = math.inf) -> None:
+    def take(
+        self, jobs: list[ClaimedJob], limited: Set[str] = frozenset(), claim_sent: float = math.inf, size: int = 0
+    ) -> None:
         """Add *jobs*, just claimed, to the backlog, and start as many as there are free slots.
 
         Args:
             limited: The queues with a limit; their jobs start first.
             claim_sent: When the claim was sent (monotonic). The parent may have withdrawn the jobs before this worker
                 read the answer.
+            size: The bytes of their large payloads.
         """
+        self._capacity.learn_sizes(len(jobs), size)
         self._limited = limited
         if self._has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
@@ -590,7 +594,7 @@ class Executor:
                 self._board.free(run.entry)
         self._backlog = deque(run for run in self._backlog if id(run) not in gone)
 
-    def interrupt(self) -> None:
-        """Tell all running jobs to stop, because the drain deadline has passed."""
+    def interrupt(self, *, recycled: bool = False) -> None:
+        """Tell all running jobs to stop, because the drain deadline has passed; *recycled*: only for this worker."""
         for run in list(self.running.values()):
-            run.stop("drain")
+            run.stop("recycle" if recycled else "drain")

@@ -35,7 +35,7 @@ from supervisor.model import job as context
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import RECYCLED, Outcome
 from supervisor.model.retry_on import judged
 from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
@@ -44,7 +44,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.job_services import Offers, WorkerRunServices
-from supervisor.worker.leftovers import forks
+from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.run import Run
 from supervisor.worker.tracing import NO_SPAN, RunSpan
 
@@ -198,6 +198,8 @@ class Invoker:
         if thread is None:
             self._django.note_error(error)
         outcome = judge(run, error)
+        if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
+            outcome = judge(run, error)
         span.raised(error)
         if self.hooks.errors and (failure := failure_of(run, outcome, error)) is not None:
             await self.hooks.report(self.job_of(run), failure, thread)
@@ -210,6 +212,13 @@ class Invoker:
         run.ended = time.monotonic()
         run.outcome = outcome
         self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
+
+
+async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
+    if thread is None and programs.sigterm_may_follow(run, error):
+        with suppress(asyncio.CancelledError):  # the handler has ended already
+            await asyncio.sleep(programs.SIGNAL_SPREAD_S)
+    return run.lost_program(error)
 
 
 def check_begun(handler: Handler[...], value: object) -> None:
@@ -241,6 +250,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return _lacking(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
         return Outcome.failed(error).at(run.stack)
+    if run.stop_reason == "recycle":
+        return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
     if isinstance(error, LeaseLost) and any(one.job.id == error.job_id for one in run.together or (run,)):

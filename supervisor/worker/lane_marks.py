@@ -229,7 +229,8 @@ class LaneMarks:
             self._backlogs.clear()
         for lane in lanes[: last + 1]:
             self._backlogs.pop(lane, None)
-        if answer.jobs and not answer.short and last not in answer.unread and lanes[last] in self._published:
+        full = answer.jobs and not answer.short and not answer.unloaded
+        if full and last not in answer.unread and lanes[last] in self._published:
             taken = answer.jobs[-1]
             self._marks[lanes[last]] = max(answer.marks[last], Mark(mark_at(round(taken.run_at * 1e6)), taken.id))
             self._backlogs[lanes[last]] = self._marks[lanes[last]], answer.now

@@ -68,6 +68,7 @@ from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
+from supervisor.worker.leftovers import programs
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
@@ -134,6 +135,7 @@ class Worker:
         self._report_timer: asyncio.TimerHandle | None = None
         self._deadline_moved = asyncio.Event()
         self._orphaned = False
+        self._recycled = False
         self._hooks = RunningHooks()
         self._start_hooks = StartHooks(self._hooks, self._heed_sigterm)
 
@@ -256,6 +258,7 @@ class Worker:
     def _heed_sigterm(self) -> None:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, lambda: self._drain(self._default_deadline(), "signal"))
+        programs.note_sigterm()
 
     async def _until_draining(self) -> None:
         try:
@@ -383,6 +386,7 @@ class Worker:
         self._drain(self._default_deadline(), "parent_lost")
 
     def _drain(self, deadline: float, reason: str) -> None:
+        self._recycled = reason == "recycle" and not self._draining.is_set()
         if self._drain_deadline is None or deadline < self._drain_deadline:
             self._drain_deadline = deadline
             self._deadline_moved.set()
@@ -422,7 +426,7 @@ class Worker:
         finished = self._claim_loop.jobs_done - finished_before
         interrupted = set(self._executor.running)
         if interrupted:
-            self._executor.interrupt()
+            self._executor.interrupt(recycled=self._recycled)
             # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
             self._drain_deadline = time.monotonic() + _CUT_GRACE_S
             await self._wait_while(lambda: bool(self._executor.running))

@@ -2,7 +2,7 @@
 
     claimed -> (backlog) -> started -> returned -> settled
                    |            |
-                   +-> released +-> asked to stop: timeout, drain, cancel, lease
+                   +-> released +-> asked to stop: timeout, drain, recycle, cancel, lease
 
 Always true:
 
@@ -38,11 +38,11 @@ from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
+from supervisor.worker.leftovers.programs import Programs, hit_by_sigterm
 from supervisor.worker.stacks import last_stack
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root
-    from supervisor.worker.leftovers.programs import Programs
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
@@ -135,7 +135,7 @@ class Run:
         call of a step's function, of its `find` and of a transaction's block.
         """
         self.stop_reason: str | None = None
-        """Why it was asked to stop: timeout, drain, cancel or lease; None if it was not."""
+        """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not."""
         self.stack = ""
         """Where it was when its timeout or a cancel stopped it."""
         self.lost = False
@@ -235,6 +235,13 @@ class Run:
         programs = (self if self.together is None else self.together[0]).programs
         if programs is not None and programs.ended and not self.finished:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its programs were ended")
+
+    def lost_program(self, error: BaseException | None) -> bool:
+        """Whether a SIGTERM to all processes may be the cause of *error*. Then the run counts as stopped by a drain."""
+        if self.finished or not hit_by_sigterm(self, error):
+            return False
+        self.stop_reason = self.stop_reason or "drain"
+        return True
 
     def kept(self) -> tuple[str | None, float]:
         """The result to store, as JSON, and for how many seconds; (None, 0) if there is none to keep.

@@ -103,6 +103,10 @@ async def work(
                 row[11], row[12], row[13],
             )
         )  # fmt: skip
+    unloaded: tuple[ClaimedJob, ...] = ()
+    if control["bytes"]:
+        unloaded = tuple(job for job in claimed if not job.payload)
+        claimed = [job for job in claimed if job.payload]
     marked = control["marks"]
     new_marks = {
         position - 1: Mark(at, id_)
@@ -120,6 +124,8 @@ async def work(
         frozenset(control["limited"] or ()),
         control["blocked"],
         control["left"],
+        control["bytes"] or 0,
+        unloaded,
     )
 
 

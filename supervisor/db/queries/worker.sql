@@ -13,7 +13,7 @@ select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes
                      %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[],
                      %(limit)s, make_interval(secs => %(lookback_s)s), %(hands)s,
                      %(tids)s::tid[], %(slots)s, %(foreign)s::text[], %(running)s::integer[],
-                     %(backlog)s::integer, to_timestamp(%(since)s::float8))
+                     %(backlog)s::integer, to_timestamp(%(since)s::float8), {claim_bytes})
 
 
 -- claim_one: claim the job that a wake-up has named. See functions/051_claim_one.sql.

@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from supervisor import compatibility
 from supervisor.model.backoff import JITTER
-from supervisor.model.claims import SUSPECTS
+from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
+from supervisor.model.outcome import RECYCLED
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.steps import (
     BEGUN_BY_HEADER,
@@ -115,6 +116,8 @@ PLACEHOLDERS: Final = {
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
     "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
     "pruned": ", ".join(f"'{chore}'" for chore in PRUNED),
+    "claim_bytes": str(CLAIM_BYTES),
+    "interrupted_by_recycling": f"'{RECYCLED.partition(':')[0]}:%'",
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
     **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},

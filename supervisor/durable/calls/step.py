@@ -181,6 +181,9 @@ class StepFunction:
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
         yield from one.stop_if_unsure(error)
+        if counts and self.steps.run.lost_program(error):  # the handler must not take this for the step's outcome
+            yield conductor.give_up(call)
+            raise asyncio.CancelledError from error
         call.step = call.stored._replace(failures=call.stored.failures + counts)
         # The other side may still be working on a call that was not answered in time.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0

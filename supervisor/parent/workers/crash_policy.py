@@ -33,7 +33,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from supervisor.model.claims import Settlement
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import RECYCLED, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
@@ -79,6 +79,8 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return Outcome(JobEvent.FAILED, f"timeout: did not stop in time; {death.why}", None, "timeout").at(stack)
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
+    if death.caused == "recycle":
+        return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
     if death.caused not in (None, "fault"):
         return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason="interrupted")
     if len(started) == 1:

@@ -6,6 +6,9 @@
 Always true: only one worker is replaced at a time, so a service never lacks more than one for this reason. The limits
 of jobs and age vary by up to a tenth between workers, so that workers that started together are not replaced together.
 
+A job that outlasts each of its workers would start for ever. So its third interruption in a row uses an attempt, as
+does each further one (`move_jobs` in db/schema/functions/060_settle.sql).
+
 Elsewhere: how the next worker starts (fleet.py); limits that make no sense (limit_warnings.py).
 """
 

@@ -7,6 +7,9 @@
 What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
 pool does not survive their death.
 
+The parent sends no SIGTERM to a worker that runs jobs. If one comes, it was probably sent to the whole process group or
+cgroup, and has ended programs too. So a run that may have used one, and fails after that, counts as interrupted.
+
 Elsewhere: how a program gets its mark (patches/programs.py); programs that are meant to stay (model/outlive.py).
 """
 
@@ -20,7 +23,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import BrokenExecutor, Future
 from typing import Any, Final, Protocol, cast
 
 from supervisor import compatibility
@@ -34,6 +37,8 @@ GRACE_S: Final = 1.0
 """From SIGTERM to SIGKILL."""
 SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
+SIGNAL_SPREAD_S: Final = 0.1
+"""How much later than a program its worker may get a signal that is sent to all."""
 _LOOK_EVERY_S: Final = 0.05
 
 logger = log.get_logger("worker")
@@ -52,6 +57,7 @@ class StartingRun(Protocol):
     @property
     def together(self) -> Sequence[StartingRun] | None: ...
     def log_fields(self) -> dict[str, Any]: ...
+    def lost_program(self, error: BaseException | None) -> bool: ...
 
 
 class _Marks(starts.Marks):
@@ -62,10 +68,17 @@ class _Marks(starts.Marks):
         self.all = marks
         self._noting = threading.Lock()
         self._runs = itertools.count()
+        self.shared = False
+        """Whether a program was started that any job may use."""
 
     def was_ended(self, pid: int) -> bool:
         run = _running()
         return run is not None and run.programs is not None and pid in run.programs.ended and not run.finished
+
+    def terminated(self, pid: int) -> None:
+        run = _running()
+        if run is not None and run.programs is not None and run.lost_program(None):
+            run.programs.ended.append(pid)
 
     def for_run(self) -> int:
         return self.all[1 + next(self._runs) % (len(self.all) - 1)]
@@ -76,6 +89,7 @@ class _Marks(starts.Marks):
             return self.none
         run = _running()
         if stays or run is None or self.in_fork or starts.for_all_jobs():
+            self.shared = True
             return self.own
         with self._noting:
             run.programs = run.programs or Programs(self.for_run)
@@ -84,6 +98,7 @@ class _Marks(starts.Marks):
 
 _marks: _Marks | None = None
 _loop: asyncio.AbstractEventLoop | None = None
+_got_sigterm = False
 
 
 class Programs:
@@ -104,7 +119,7 @@ class Programs:
         if pids and _loop is not None:
             self.ended += pids
             program_marks.send(pids, signal.SIGTERM)
-            grace_s = SHORT_GRACE_S if run.stop_reason == "drain" else GRACE_S
+            grace_s = SHORT_GRACE_S if run.stop_reason in ("drain", "recycle") else GRACE_S
             self._endings.append(asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop))
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
@@ -155,6 +170,34 @@ def use_loop(loop: asyncio.AbstractEventLoop) -> None:
     global _loop
     _loop = loop
     starts.wrap_loop(loop)
+
+
+def note_sigterm() -> None:
+    """Note a SIGTERM at once, before the event loop's handler gets its turn: a run may fail from it sooner."""
+    of_loop = signal.getsignal(signal.SIGTERM)
+
+    def note(number: int, frame: Any) -> None:
+        global _got_sigterm
+        _got_sigterm = True
+        if callable(of_loop):
+            of_loop(number, frame)
+
+    signal.signal(signal.SIGTERM, note)
+    signal.siginterrupt(signal.SIGTERM, False)  # as the loop has set it
+
+
+def sigterm_may_follow(run: Run, error: BaseException | None) -> bool:
+    """Whether *error* may be the first sign of a SIGTERM to all processes, so that it is too early to judge it."""
+    first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
+    own = first and (run.programs is not None or isinstance(error, BrokenExecutor))
+    return own and _loop is not None and not _got_sigterm and run.stop_reason is None
+
+
+def hit_by_sigterm(run: Run, error: BaseException | None) -> bool:
+    """Whether a SIGTERM to all processes may have ended a program that *run* has used. A thread may wait to know."""
+    if threading.current_thread() is not threading.main_thread() and sigterm_may_follow(run, error):
+        time.sleep(SIGNAL_SPREAD_S)
+    return _got_sigterm and (_marks is None or _marks.shared or (run.together or (run,))[0].programs is not None)
 
 
 def end_all(grace_s: float) -> None:

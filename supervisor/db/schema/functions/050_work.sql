@@ -44,10 +44,13 @@ $fn$;
 --          null: it has not counted them, so it gets no job of such a queue. "limited" tells it to count.
 --          p_backlog: the position of a lane in which the worker's last claim left jobs; null: none. p_since: the time
 --          of that claim. This lane is read from where other workers have come since then (053_fronts.sql).
+--          p_bytes: once the large payloads add up to this, further large ones are null, and the caller releases their jobs.
+--          The size of a compressed payload is known only when it is read. Jobs with a permit get theirs. null: no limit.
 -- Returns  one row per claimed job, sorted by lane (lane is the position in p_queues, from 1), with the new mark of its
 --          lane and the place of its row (tid). timeout_s is 0 if it is too late to start the job (048_start_by.sql).
 --          Then one control row. Its lane is null, and its payload is a JSON object; its other columns have no meaning:
 --              acked      how many jobs were acknowledged
+--              bytes      the size of the large payloads that were returned
 --              lost       the ids whose lease was lost
 --              short      whether every lane was read to its end
 --              next       seconds until the next job is due, or may start by its queue's rate; null: there is none
@@ -95,7 +98,8 @@ create or replace function {schema}.work(
     p_foreign    text[],
     p_running    integer[],
     p_backlog    integer,
-    p_since      timestamptz
+    p_since      timestamptz,
+    p_bytes      integer
 ) returns table (
     lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
     crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
@@ -106,6 +110,7 @@ declare
     v_now     timestamptz;
     v_floor   timestamptz;
     v_claimed integer := 0;
+    v_bytes   bigint;
     v_queues  text[] := p_queues;          -- by lane; null: its queue is paused, so the lane is left out
     v_first   integer := 1;                -- one statement claims from the lanes v_first to v_last,
     v_last    integer := cardinality(p_queues);
@@ -361,11 +366,17 @@ begin
                        had_slot = p.turn <= p_slots - v_claimed, run_at = least(j.run_at, v_now)
                   from picked p
                  where j.ctid = p.tid
-                returning p.lane, j.id, j.claims, j.kind, j.payload::text, j.headers::text, j.attempts, j.max_attempts, j.crashes,
+                returning p.lane, j.id, j.claims, j.kind,
+                          case when pg_column_size(j.payload) < 8192 and pg_column_compression(j.payload) is null then j.payload::text end,
+                          j.headers::text, j.attempts, j.max_attempts, j.crashes,
                           j.priority > {suspects} / 2,
                           case when least(j.start_by, j.finish_by) < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at, p.mark_at, p.mark_id, j.ctid
             loop
                 v_claimed := v_claimed + 1;
+                if payload is null and (v_queue is not null or (v_bytes >= p_bytes) is not true) then
+                    select j.payload::text into payload from {schema}.job j where j.ctid = tid;
+                    v_bytes := coalesce(v_bytes, 0) + octet_length(payload);
+                end if;
                 if lane <> v_marked then
                     v_marked := lane;
                     v_lanes := v_lanes || lane;
@@ -442,6 +453,7 @@ begin
     payload := json_build_object(
         'acked', coalesce(cardinality(v_acked), 0),
         'lost', v_lost,
+        'bytes', v_bytes,
         'short', v_claimed < p_limit,
         'next', case when isfinite(least(v_next, v_again)) then extract(epoch from least(v_next, v_again) - clock_timestamp()) end,
         'now', extract(epoch from v_now),
@@ -454,7 +466,36 @@ begin
 end
 $fn$;
 
--- work in the form that the published release calls. That does not say how many jobs can start at once, so all of them
+-- work in the form that releases 0.2 and 0.3 call. They need every payload.
+create or replace function {schema}.work(
+    p_session    bigint,
+    p_ids        bigint[],
+    p_claims     bigint[],
+    p_took       float8[],
+    p_keep       integer,
+    p_queues     text[],
+    p_priorities smallint[],
+    p_mark_at    timestamptz[],
+    p_mark_id    bigint[],
+    p_limit      integer,
+    p_lookback   interval,
+    p_hands      integer,
+    p_tids       tid[],
+    p_slots      integer,
+    p_foreign    text[],
+    p_running    integer[],
+    p_backlog    integer,
+    p_since      timestamptz
+) returns table (
+    lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
+    crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
+    mark_at timestamptz, mark_id bigint, tid tid
+) language sql as $fn$
+    select * from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
+                                p_lookback, p_hands, p_tids, p_slots, p_foreign, p_running, p_backlog, p_since, null)
+$fn$;
+
+-- work in the form that release 0.1 calls. That does not say how many jobs can start at once, so all of them
 -- count as started. It has no foreign kinds, starts late jobs, and does not keep max_per_worker.
 create or replace function {schema}.work(
     p_session    bigint,

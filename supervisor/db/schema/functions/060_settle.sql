@@ -168,7 +168,15 @@ begin
                    j.attempts - (j.lease is not null)::integer as uncharged,
                    -- The job allows no crash, and its worker died while it ran. After a finished step, the event is 'interrupted'.
                    j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
-                   case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason) else false end as alone
+                   case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason)
+                        -- Its worker was replaced during this run and the two before, and it has finished no step meanwhile.
+                        when m.event = 'interrupted' and m.error like {interrupted_by_recycling}
+                             and j.errors -> -1 ->> 'error' like {interrupted_by_recycling}
+                             and j.errors -> -2 ->> 'error' like {interrupted_by_recycling}
+                        then not exists (select from {schema}.step s
+                                          where s.job_id = j.id and s.state = 'done'
+                                            and s.ended_at > (j.errors -> -2 ->> 'at')::timestamptz offset 0)
+                        else false end as charged
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
@@ -176,8 +184,8 @@ begin
              cross join lateral (select coalesce(j.cancel_at = j.finish_by, m.event = 'expired' and j.finish_by <= coalesce(j.start_by, 'infinity'))
                                         as overdue) o),
         counted as (
-            select x.*, case when x.alone then 'failed' else x.event end as ends,
-                   case when x.alone or x.event in ('failed', 'dead') then x.attempts
+            select x.*, case when x.charged then 'failed' else x.event end as ends,
+                   case when x.charged or x.event in ('failed', 'dead') then x.attempts
                         when x.event <> 'waiting' then x.uncharged
                         -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far,
                         -- for ever.
@@ -230,7 +238,7 @@ begin
                        when x.ends in ('unavailable', 'held') then {parked_at}
                        when x.ends = 'waiting' then greatest(v_now, least({schema}.waits_until(x.id), v_now + make_interval(secs => x.delay_s)))
                        -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
-                       when x.delay_s is not null and not x.alone then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
+                       when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
                        when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
                        when x.ends = 'crashed' then v_now + {schema}.backoff(x.new_crashes, x.base_s, x.cap_s)
                        -- Workers that know the kind can take it later. The pauses grow, so that many such jobs cost little.
