@@ -32,6 +32,7 @@ from bench import (
     sustained,
     sync,
     tags,
+    upkeep,
 )
 from bench.tools.chart import draw
 from bench.tools.report import Bench, as_dict, targets
@@ -51,6 +52,7 @@ BENCHES: dict[str, Bench] = {
     "lanes": lanes,
     "blocked": blocked,
     "paused": paused,
+    "upkeep": upkeep,
     "scale": scale,
     "idle": idle,
     "memory": memory,

@@ -146,6 +146,34 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}No supervisor has admitted jobs at gates for {{ $value | humanizeDuration }}.'
           description: 'Jobs wait although they could run. No supervisor checks the gates, or the check fails or is slow. The log gives the reason.'
           runbook: docs/operations.md#supervisorgatesunlooked
+      - alert: SupervisorUpkeepLate
+        expr: max by (job, database, chore) (supervisor_upkeep_late_seconds) > 1800
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}The chore {{ $labels.chore }} has not caught up for {{ $value | humanizeDuration }}.'
+          description: 'It fails, or its work comes faster than the database can do it. Tables grow, or jobs wait at gates.'
+          runbook: docs/operations.md#supervisorupkeeplate
+      - alert: SupervisorItemSetAside
+        expr: sum by (job, database) (increase(supervisor_upkeep_set_aside_total[20m])) > 0
+        for: 25m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Upkeep keeps failing on a job or a key.'
+          description: 'All others go on. The log line upkeep.set_aside names it, and gives the error.'
+          runbook: docs/operations.md#supervisoritemsetaside
+      - alert: SupervisorJobsInterrupted
+        expr: >-
+          sum by (job, database, kind) (increase(supervisor_jobs_total{outcome="interrupted"}[1h])) > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} have been interrupted in each of the last six hours.'
+          description: 'That uses no attempt, so a job that outlasts each of its supervisors starts again for ever.'
+          runbook: docs/operations.md#supervisorjobsinterrupted
       - alert: SupervisorStepWaiting
         expr: max by (job, database, waits_for) (supervisor_waiting_oldest_seconds) > 604800
         for: 5m

@@ -45,6 +45,7 @@ _COUNTED: Final = (
     "supervisor_outbox_events",
     "supervisor_consumed_events",
     "supervisor_consumers",
+    "supervisor_upkeep_late_seconds",
     "supervisor_log_lines_dropped",
 )
 _TICK_S: Final = 1.0

@@ -19,7 +19,6 @@ from supervisor.control import paging
 from supervisor.control.selection import Selection, select
 from supervisor.dashboard.pages.jobs import SIZE
 from supervisor.dashboard.shared_answers import PATIENCE_S
-from supervisor.db.queries.dashboard import lane_count
 from supervisor.db.queries.depths import PLANS
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane
@@ -99,7 +98,7 @@ def test_no_statement_reads_more_when_there_are_more_rows(db: Database) -> None:
             "dead": look(before=middle, statuses=("dead",)),
         }.items():
             read.setdefault(name, []).append(pages_read(conn, "find_jobs", parameters))
-        claimed = {"queue": None, "rows": 200 * lane_count(conn, db.schema)}
+        claimed = {"queue": None, "rows": 200 * db.value("select count(*) from supervisor.lane")}
         among = conn.execute(statement("claimed_ids", db.schema), claimed).fetchall()[0][0]
         read.setdefault("running", []).append(
             pages_read(conn, "claimed_ids", claimed)

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql

@@ -49,7 +49,8 @@ def prune(
 ) -> int:
     kept_days = keep_dead_days if keep_cancelled_days is None else keep_cancelled_days
     row = conn.execute(
-        statement("prune", "supervisor"),
+        "select supervisor.prune(make_interval(secs => %(keep_history_s)s), make_interval(secs => %(keep_dead_s)s),"
+        " make_interval(secs => %(keep_cancelled_s)s), make_interval(secs => %(reach_s)s), %(limit)s)",
         {
             "keep_history_s": keep_history_days * DAY_S,
             "keep_dead_s": keep_dead_days * DAY_S,

@@ -17,6 +17,7 @@ from supervisor.settings import Settings
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, enqueue, expire, stored
+from tests.support.upkeep import retain
 
 pytestmark = shares_db
 
@@ -218,10 +219,10 @@ async def test_a_reader_of_the_history_delays_the_drop_and_nothing_else(db: Data
     async with tending(db) as sweeper:
         report = await sweeper.tick()
         assert report.tended
+        await retain(db)
         assert db.value(exists) == 1
         reader.rollback()
-        sweeper._next_partitions = 0.0
-        await sweeper.tick()
+        await retain(db)
     assert db.value(exists) == 0
 
 

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries import parent as parent_sql
+from supervisor.db.queries import retention as retention_sql
 from supervisor.db.queries import run_stats
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
@@ -146,12 +146,7 @@ async def test_counts_of_more_than_a_week_ago_are_pruned_in_batches(db: Database
         "insert into supervisor.tally select now() - n * interval '1 day', 'q', 'done', 1 from generate_series(0, 20) n"
     )
     async with await db.aconnect() as conn:
-        gone = [
-            await parent_sql.prune(
-                conn, "supervisor", keep_history_s=86400, keep_dead_s=86400, keep_cancelled_s=86400, limit=5
-            )
-            for _ in range(4)
-        ]
+        gone = [(await retention_sql.prune(conn, "supervisor", ["tally"], keep={}, limit=5))[0] for _ in range(4)]
     assert gone == [5, 5, 4, 0]
     assert db.value("select count(*) from supervisor.tally") == 7
 

@@ -197,6 +197,8 @@ LISTS = {  # each setting that is a list, and items for it
     "dashboard_allowed_hosts": ("a.example", "b.example"),
     "consume": ("a=k", "b=l"),
     "patches_off": ("seeds", "programs"),
+    "keep_history_by": ("kind:a=1h", "queue:b=2d"),
+    "keep_dead_by": ("kind:a=1h", "queue:b=2d"),
     "direct_hosts": ("a.example", "b.example:6432"),
 }
 

@@ -993,6 +993,75 @@ tests:
       - eval_time: 30m
         alertname: SupervisorGatesUnlooked
         exp_alerts: []
+  - name: SupervisorUpkeepLate fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_upkeep_late_seconds{job="s",instance="a",chore="dead"}'
+        values: '2400x60'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorUpkeepLate
+        exp_alerts:
+          - exp_labels: {job: s, chore: dead, severity: warning}
+            exp_annotations:
+              summary: 'The chore dead has not caught up for 40m 0s.'
+              description: 'It fails, or its work comes faster than the database can do it. Tables grow, or jobs wait at gates.'
+              runbook: 'docs/operations.md#supervisorupkeeplate'
+  - name: SupervisorUpkeepLate is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_upkeep_late_seconds{job="s",instance="a",chore="dead"}'
+        values: '600x60'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorUpkeepLate
+        exp_alerts: []
+  - name: SupervisorItemSetAside fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_upkeep_set_aside_total{job="s",instance="a"}'
+        values: '0+1x60'
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: SupervisorItemSetAside
+        exp_alerts:
+          - exp_labels: {job: s, severity: warning}
+            exp_annotations:
+              summary: 'Upkeep keeps failing on a job or a key.'
+              description: 'All others go on. The log line upkeep.set_aside names it, and gives the error.'
+              runbook: 'docs/operations.md#supervisoritemsetaside'
+  - name: SupervisorItemSetAside is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_upkeep_set_aside_total{job="s",instance="a"}'
+        values: '0x10 1x50'
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: SupervisorItemSetAside
+        exp_alerts: []
+  - name: SupervisorJobsInterrupted fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_jobs_total{job="s",instance="a",kind="report",outcome="interrupted"}'
+        values: '0+1x420'
+    alert_rule_test:
+      - eval_time: 410m
+        alertname: SupervisorJobsInterrupted
+        exp_alerts:
+          - exp_labels: {job: s, kind: report, severity: warning}
+            exp_annotations:
+              summary: 'Jobs of kind report have been interrupted in each of the last six hours.'
+              description: 'That uses no attempt, so a job that outlasts each of its supervisors starts again for ever.'
+              runbook: 'docs/operations.md#supervisorjobsinterrupted'
+  - name: SupervisorJobsInterrupted is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_jobs_total{job="s",instance="a",kind="report",outcome="interrupted"}'
+        values: '0+1x120 120x300'
+    alert_rule_test:
+      - eval_time: 410m
+        alertname: SupervisorJobsInterrupted
+        exp_alerts: []
   - name: SupervisorAbsent names the one database that has lost its services
     interval: 1m
     input_series:

@@ -43,11 +43,6 @@ def now(conn: Connection, schema: str) -> int:
     return int(rows_sync(conn, schema, "whole_seconds")[0][0])
 
 
-def lane_count(conn: Connection, schema: str) -> int:
-    """How many lanes are in use."""
-    return len(rows_sync(conn, schema, "lanes"))
-
-
 class WorkerRow(NamedTuple):
     """A worker with an open session. `doing` says what it runs, as its supervisor has reported it."""
 

@@ -31,7 +31,7 @@ _LONGEST_S: Final = 60.0
 
 
 @dataclass(frozen=True)
-class Figure(Generic[T]):
+class SharedFigure(Generic[T]):
     """Something to count: its type is *form*, and *cost* says how many rows were read for it."""
 
     name: str
@@ -86,9 +86,11 @@ async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.F
     return [one._replace(message="", place="") for one in found]
 
 
-DEPTHS: Final = Figure("depths", depths.Depths, depths.depths, _cost_of_depths)
-GATES: Final = Figure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
-OUTBOX: Final = Figure("outbox", outbox.OutboxState, outbox.state_async, lambda found: found.pending + found.parked)
-FAILURES: Final = Figure(
+DEPTHS: Final = SharedFigure("depths", depths.Depths, depths.depths, _cost_of_depths)
+GATES: Final = SharedFigure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
+OUTBOX: Final = SharedFigure(
+    "outbox", outbox.OutboxState, outbox.state_async, lambda found: found.pending + found.parked
+)
+FAILURES: Final = SharedFigure(
     "failures", list[failures.Failure], _count_failures, lambda found: sum(one.dead + one.retried for one in found)
 )

@@ -18,7 +18,7 @@ from psycopg.rows import class_row
 from supervisor.db.fetch import rows_sync
 from supervisor.db.queries import figures
 from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries.depths import MOST_COUNTED, MOST_COUNTED_IN_ALL, Depth, depths_sync
+from supervisor.db.queries.depths import MOST_COUNTED, MOST_COUNTED_IN_ALL, PLANS, Depth, depths_sync
 from supervisor.db.statements import statement
 
 
@@ -150,7 +150,9 @@ def register_lanes(conn: Connection, schema: str) -> None:
 def ended(conn: Connection, schema: str) -> EndedCounts:
     """Count the jobs that have ended. Every count has a limit."""
     found = EndedCounts()
-    [counts] = rows_sync(conn, schema, "ended_depths", limit=MOST_COUNTED + 1)
+    with conn.transaction():
+        conn.execute(PLANS)
+        [counts] = rows_sync(conn, schema, "ended_depths", limit=MOST_COUNTED + 1)
     for name, count in zip(("dead", "cancelled", "done"), counts, strict=True):
         setattr(found, name, min(count, MOST_COUNTED))
         if count > MOST_COUNTED:
@@ -170,5 +172,6 @@ def set_slots(conn: Connection, schema: str, slots: int | None, service: str | N
 
 def recent_dead(conn: Connection, schema: str, *, limit: int) -> list[DeadJob]:
     """The latest dead jobs, the last one first."""
-    with conn.cursor(row_factory=class_row(DeadJob)) as cur:
+    with conn.transaction(), conn.cursor(row_factory=class_row(DeadJob)) as cur:
+        conn.execute(PLANS)
         return cur.execute(statement("recent_dead", schema), {"limit": limit}).fetchall()

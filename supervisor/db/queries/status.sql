@@ -3,8 +3,9 @@
 -- Params   limit: the limit of each count; a count of limit means "or more".
 -- Returns  one row: dead, cancelled, done (only jobs that the history still has).
 -- Locks    none.
+-- Index    dead_letter_status.
 select (select count(*) from (select from {schema}.dead_letter where status || '' = 'dead' order by finished_at limit %(limit)s) x),
-       (select count(*) from (select from {schema}.dead_letter where status = 'cancelled' limit %(limit)s) x),
+       (select count(*) from (select from {schema}.dead_letter where status || '' = 'cancelled' order by finished_at limit %(limit)s) x),
        (select count(*) from (select from {schema}.history limit %(limit)s) x)
 
 
@@ -13,7 +14,7 @@ select (select count(*) from (select from {schema}.dead_letter where status || '
 -- Params   limit: how many.
 -- Returns  id, kind, queue, reason, attempts, crashes, finished_at, last_error; latest first.
 -- Locks    none.
--- Index    dead_letter_dead.
+-- Index    dead_letter_status.
 select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, left(d.last_error, 2000) as last_error
   from {schema}.dead_letter d
  where d.status || '' = 'dead'

@@ -28,7 +28,7 @@ from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, Figure
+from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
@@ -115,7 +115,7 @@ class MetricsRefresh:
         self._tally.take()
         await self._tally.write()
 
-    async def _figure(self, figure: Figure[T], every_s: float) -> tuple[T, float]:
+    async def _figure(self, figure: SharedFigure[T], every_s: float) -> tuple[T, float]:
         """Return what another supervisor has counted, and its age in seconds. Count if it is this one's turn."""
         call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap
         if not was_cheap and (shared := await call(lambda conn: figure.shared_or_turn(conn, schema, every_s))):

@@ -186,14 +186,14 @@ def note_sigterm() -> None:
     signal.siginterrupt(signal.SIGTERM, False)  # as the loop has set it
 
 
-def sigterm_may_follow(run: Run, error: BaseException | None) -> bool:
+def sigterm_may_follow(run: StartingRun, error: BaseException | None) -> bool:
     """Whether *error* may be the first sign of a SIGTERM to all processes, so that it is too early to judge it."""
     first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
     own = first and (run.programs is not None or isinstance(error, BrokenExecutor))
     return own and _loop is not None and not _got_sigterm and run.stop_reason is None
 
 
-def hit_by_sigterm(run: Run, error: BaseException | None) -> bool:
+def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
     """Whether a SIGTERM to all processes may have ended a program that *run* has used. A thread may wait to know."""
     if threading.current_thread() is not threading.main_thread() and sigterm_may_follow(run, error):
         time.sleep(SIGNAL_SPREAD_S)

@@ -69,7 +69,7 @@ language sql immutable as $fn$
 $fn$;
 
 -- kept_between: the shortest and the longest time of such rules. Internal.
-create or replace function {schema}.kept_between(variadic p_rules jsonb[], out shortest interval, out longest interval)
+create or replace function {schema}.kept_between(p_rules jsonb[], out shortest interval, out longest interval)
 language sql immutable as $fn$
     select make_interval(secs => min(e.value::float8)), make_interval(secs => max(e.value::float8))
       from unnest(p_rules) as r (rules), jsonb_each(r.rules) e
@@ -101,7 +101,7 @@ create or replace function {schema}.thin_history(p_rules jsonb, p_limit integer)
 language plpgsql set enable_seqscan = off set jit = off as $fn$
 declare
     c_rules constant bigint := hashtextextended(p_rules::text, 0);
-    v_kept  record := {schema}.kept_between(p_rules);
+    v_kept  record := {schema}.kept_between(array[p_rules]);
     v_pass  record;
     v_left  record;
     v_to    bigint;
@@ -122,7 +122,7 @@ begin
         v_pass.next_at := case when v_pass.day < now() - interval '2 days' then 'infinity' else now() + {schema}.thinned_after(v_kept.shortest) end;
     end if;
     v_to := v_pass.page + greatest(1, p_limit / 10);
-    execute format($sql$
+    execute format($pass$
         with seen as materialized (
             select h.ctid as tid, h.finished_at, {schema}.kept_for($1, h.queue, h.kind) as keep,
                    200 + coalesce(pg_column_size(h.payload), 0) + coalesce(pg_column_size(h.steps), 0)
@@ -133,7 +133,7 @@ begin
              where h.ctid = any (array(select s.tid from seen s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
         select min(s.finished_at + {schema}.thinned_after(s.keep)) filter (where s.keep < $4) as next_at,
                coalesce(sum(s.bytes), 0) as bytes, exists (select from gone) as removed
-          from seen s where s.finished_at + s.keep >= now() or s.keep = $4$sql$, v_pass.part)
+          from seen s where s.finished_at + s.keep >= now() or s.keep = $4$pass$, v_pass.part)
        into v_left using p_rules, format('(%s,0)', v_pass.page)::tid, format('(%s,0)', v_to)::tid, v_kept.longest;
     v_whole := v_to * current_setting('block_size')::bigint >= pg_relation_size(v_pass.relation);
     v_pass.next_at := least(v_pass.next_at, v_left.next_at);

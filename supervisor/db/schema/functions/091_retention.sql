@@ -10,7 +10,7 @@ create or replace function {schema}.overdue_dead(p_keep jsonb, p_limit integer) 
 language plpgsql {pinned_joins} set enable_sort = off set enable_incremental_sort = off as $fn$
 declare
     v_aside constant bigint[] := {schema}.items_aside('dead');
-    v_kept  record := {schema}.kept_between(p_keep -> 'dead', p_keep -> 'cancelled');
+    v_kept  record := {schema}.kept_between(array[p_keep -> 'dead', p_keep -> 'cancelled']);
     v_ids   bigint[];
 begin
     v_ids := array(select d.id from {schema}.dead_letter d where d.finished_at < now() - v_kept.longest and d.id <> all (v_aside)
@@ -82,7 +82,7 @@ $fn$;
 -- Returns  how many rows were dealt with. About p_limit or more: others may be due. -1: another supervisor does this chore.
 -- Rights   those of its owner.
 create or replace function {schema}.prune_piece(p_chore text, p_keep jsonb, p_limit integer) returns bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp set jit = off as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_now   constant timestamptz := clock_timestamp();
     v_count bigint;
@@ -101,7 +101,7 @@ begin
     when 'history_default' then
         delete from {schema}.history_default h where h.ctid = any (array(
             select x.ctid from {schema}.history_default x
-             where x.finished_at < (select v_now - k.longest from {schema}.kept_between(p_keep -> 'done') k) limit p_limit));
+             where x.finished_at < (select v_now - k.longest from {schema}.kept_between(array[p_keep -> 'done']) k) limit p_limit));
     when 'tally' then
         delete from {schema}.tally t where t.ctid = any (array(
             select x.ctid from {schema}.tally x where x.minute < v_now - interval '7 days'

@@ -33,5 +33,5 @@ create table {schema}.figure (
 );
 
 create index concurrently dead_letter_kinds on {schema}.dead_letter (queue, status, kind, finished_at);
--- The condition is written so that no look-up by id and status can use the index.
-create index concurrently dead_letter_dead on {schema}.dead_letter (finished_at) where status || '' = 'dead';
+-- An expression, so that no look-up by id and status can use the index.
+create index concurrently dead_letter_status on {schema}.dead_letter ((status || ''), finished_at);

@@ -1,0 +1,193 @@
+"""Upkeep works in bounded pieces: neither much work nor a bad item holds up the rest."""
+
+import random
+
+import psycopg
+import pytest
+
+from bench.tools.overdue import KEEP, OVERDUE, SIGNAL_ALL, WAITING
+from supervisor.db.chores import Chore
+from supervisor.db.queries import retention as retention_sql
+from supervisor.errors import SettingsInvalid
+from supervisor.metrics import metrics
+from supervisor.settings import Settings
+from supervisor.worker.result_writer import keep_level
+from tests.support.gates import at_gate, bring_notes, gated, look
+from tests.support.jobs import dead, enqueue
+from tests.support.upkeep import keeping_gates, linked, retain
+from tests.support.waiting import wait_until_async
+
+
+def burst(db, jobs, signals):
+    for statement in (WAITING, SIGNAL_ALL):
+        db.execute(statement, {"jobs": jobs, "signals": signals})
+
+
+def parked(db):
+    return db.value("select array(select id from supervisor.job where run_at = supervisor.parked_at() order by 1)")
+
+
+def count(db, table):
+    return db.value(f"select count(*) from supervisor.{table}")
+
+
+def trigger(db, when, does):
+    db.execute(f"create function odd() returns trigger language plpgsql as $$ begin {does}; return null; end $$")
+    db.execute(f"create trigger odd after {when} execute function odd()")
+
+
+@pytest.mark.parametrize("signals", [1, 7, 60, 600])
+def test_a_burst_is_woken_in_bounded_pieces_and_holds_up_no_other_gate(db, signals):
+    conn = db.connect()
+    burst(db, 600, signals)
+    db.execute("update supervisor.gate_note set at = at - interval '1 minute'")
+    pieces = [look(conn, most=20).let_in]
+    other = gated(conn, order="other")
+    pieces.append(look(conn, most=20).let_in - 1)
+    assert at_gate(db, other) is None
+    while (piece := look(conn, most=20)).looked:
+        pieces.append(piece.let_in)
+    assert max(pieces) <= 100
+    assert (sum(pieces), parked(db)) == (600, [])
+
+
+def test_locked_jobs_do_not_use_up_the_share_of_their_signal(db):
+    burst(db, 40, 1)
+    db.connect(autocommit=False).execute("select from supervisor.job where id <= 30 for update")
+    assert look(db.connect(), most=2).let_in == 10
+
+
+async def test_pieces_shrink_until_they_fit_the_time_limit(db):
+    burst(db, 300, 3)
+    trigger(db, "update on supervisor.job for each row", "perform pg_sleep(0.005)")
+    async with keeping_gates(db, timeout_s=1):
+        await wait_until_async(lambda: not parked(db), 50)
+
+
+@pytest.mark.parametrize("waits_for", ["one signal", "its signal", "its key"])
+async def test_a_job_that_cannot_be_admitted_is_set_aside_and_not_lost(db, waits_for):
+    if waits_for == "its key":
+        conn = db.connect()
+        for number in range(60):
+            gated(conn, order=f"k{number}")
+    else:
+        burst(db, 60, 1 if waits_for == "one signal" else 60)
+    trigger(db, "update on supervisor.job for each row when (old.id in (7, 31))", "raise 'no'")
+    async with keeping_gates(db):
+        await wait_until_async(lambda: parked(db) == [7, 31] and count(db, "set_aside") == 2, 30)
+        db.execute("drop function odd cascade")
+        db.execute("update supervisor.set_aside set until = now()")
+        bring_notes(db)
+        await wait_until_async(lambda: not parked(db), 30)
+
+
+async def test_a_chore_is_late_until_it_has_caught_up_and_does_not_shrink_in_vain(db):
+    def late_s():
+        [found] = metrics().upkeep_late.collect()
+        return next(one.value for one in found.samples if one.labels == {"chore": "odd"})
+
+    async with linked(db) as link:
+        chore = Chore("odd", link, 100)
+        for _ in range(2):
+            with pytest.raises(psycopg.errors.UndefinedTable):
+                await chore.piece(lambda conn, _: conn.execute("table missing"))
+    assert (chore.size, chore.goes_on) == (100, False)
+    assert late_s() > 0
+    chore.did(0, more=False)
+    assert late_s() == 0
+
+
+async def test_one_round_removes_all_that_is_overdue_of_each_kind(db, monkeypatch):
+    monkeypatch.setattr("supervisor.parent.maintenance.retention._MOST", 40)
+    for statement in OVERDUE.values():
+        db.execute(statement, {"rows": 400})
+    await retain(db, **KEEP)
+    assert {table: count(db, table) for table in OVERDUE} == dict.fromkeys(OVERDUE, 0)
+
+
+async def test_neither_a_job_nor_a_table_that_cannot_be_pruned_holds_up_others(db):
+    for table in ("dead_letter", "result", "tally"):
+        db.execute(OVERDUE[table], {"rows": 200})
+    db.execute("create table ticket (job bigint references supervisor.dead_letter)")
+    db.execute("insert into ticket values (1), (77)")
+    trigger(db, "delete on supervisor.result for each row", "raise 'no'")
+    await retain(db)
+    assert db.rows("select id from supervisor.dead_letter order by 1") == [(1,), (77,)]
+    assert (count(db, "set_aside"), count(db, "result"), count(db, "tally")) == (2, 200, 0)
+
+
+async def test_the_children_of_a_dead_job_are_cancelled_in_pieces(db):
+    parent, _ = dead(db, "parent")
+    enqueue(db, "child", count=25, after=[parent])
+    keep = Settings.load(keep_dead_by="kind:parent=0").kept_s
+    async with await db.aconnect() as conn:
+        pieces = [await retention_sql.prune(conn, db.schema, ["dead"], keep=keep, limit=10) for _ in range(4)]
+    assert pieces == [[10], [10], [6], [0]]
+    assert db.rows("select status, count(*) from supervisor.jobs group by 1") == [("cancelled", 25)]
+
+
+def add_days(db, days):
+    for (day,) in db.rows("select (now() at time zone 'UTC')::date - n from unnest(%s::int[]) n", [list(days)]):
+        db.execute(
+            f"create table if not exists supervisor.history_{day:%Y%m%d} partition of supervisor.history"
+            f" for values from ('{day} 00:00+00') to ('{day} 24:00+00')"
+        )
+
+
+@pytest.mark.pg("15", "18")
+@pytest.mark.parametrize("seed", range(3))
+async def test_each_job_is_kept_for_the_time_of_its_kind_else_of_its_queue_else_of_its_status(db, seed):
+    rng = random.Random(seed)
+    add_days(db, range(1, 9))  # older jobs lie in the default partition
+    jobs = [(n, rng.choice("abc"), rng.choice("abc"), rng.choice([2, 5, 8, 11, 14])) for n in range(1, 301)]
+    for table in ("history", "dead_letter"):
+        db.execute(OVERDUE[table], {"rows": len(jobs)})
+        db.execute(
+            f"update supervisor.{table} t set kind = j.kind, queue = j.queue,"
+            " finished_at = now() - age * interval '24h'"
+            " from unnest(%s::int[], %s::text[], %s::text[], %s::int[]) j (id, kind, queue, age) where t.id = j.id",
+            [list(column) for column in zip(*jobs, strict=True)],
+        )
+    for _ in range(2):  # changed rules apply to what earlier ones have left
+        rules = {name: rng.choice([0, 3, 6, 12]) for name in rng.sample(["kind:a", "kind:b", "queue:a", "queue:c"], 3)}
+        text, days = ",".join(f"{name}={days}d" for name, days in rules.items()), rng.choice([3, 9])
+        await retain(db, keep_history_by=text, keep_dead_by=text, keep_history_days=days, keep_dead_days=days)
+        jobs = [job for job in jobs if job[3] < rules.get(f"kind:{job[1]}", rules.get(f"queue:{job[2]}", days))]
+        for table in ("history", "dead_letter"):
+            assert db.rows(f"select id from supervisor.{table} order by 1") == [job[:1] for job in jobs], (table, text)
+
+
+@pytest.mark.pg("15", "18")
+async def test_a_thinned_day_is_read_again_only_when_due_and_gives_its_space_back(db):
+    add_days(db, [5])
+    db.execute(OVERDUE["history"].replace("n, now(),", "n, now() - interval '120h',"), {"rows": 5000})
+    db.execute("update supervisor.history set kind = case id when 1 then 'mail' else 'invoice' end where id <= 9")
+    part = db.value("select distinct tableoid::regclass::text from supervisor.history")
+    before = db.value("select pg_total_relation_size(%s)", [part])
+    await retain(db, keep_history_by="kind:ping=1h,kind:invoice=365d")
+    due = "select round(extract(epoch from due_at - now()) / 86400) from supervisor.thinning where part = %s"
+    assert db.value(due, [part.partition(".")[2]]) == 3, "a day after the mail's seven"
+    db.wait_for(f"select pg_stat_get_tuples_deleted('{part}'::regclass)", 4991, 30)
+    db.execute(f"vacuum {part}")
+    await retain(db, keep_history_by="kind:ping=1h,kind:invoice=365d")
+    assert count(db, "history") == 9
+    assert db.value("select pg_total_relation_size(%s)", [part]) < before / 5
+
+
+def test_a_rule_keeps_its_jobs_although_no_other_history_is_kept():
+    assert keep_level(Settings.load(keep_history_days=0, keep_history_by="kind:a:b=1d")) == 1
+    assert keep_level(Settings.load(keep_history_days=0, keep_history_by="kind:a=0")) == 0
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("ping=1h", "is no rule"),
+        ("kind:a=7", "needs a unit"),
+        ("kind:=1h", "the kind"),
+        ("kind:a=1h,kind:a=0", "twice"),
+    ],
+)
+def test_a_wrong_rule_is_refused(text, said):
+    with pytest.raises(SettingsInvalid, match=said):
+        Settings.load(keep_dead_by=text)

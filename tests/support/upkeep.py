@@ -1,0 +1,42 @@
+"""A supervisor's upkeep inside the test's own process."""
+
+import asyncio
+import math
+from contextlib import asynccontextmanager
+
+from supervisor.db.connections.link import Link
+from supervisor.parent.health import HealthState
+from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.maintenance.gates import Gatekeeper
+from supervisor.parent.maintenance.retention import Retention
+from supervisor.parent.periodic import Periodic
+from supervisor.runtime.clock import DbClock
+from supervisor.settings import Settings
+
+
+@asynccontextmanager
+async def linked(db, timeout_s=60):
+    link = Link(db.conninfo, name="upkeep", statement_timeout_s=timeout_s, connect_timeout_s=30)
+    try:
+        yield link
+    finally:
+        await link.close()
+
+
+async def retain(db, **settings):
+    """Do one round of retention."""
+    async with linked(db) as link:
+        await Retention(link, Settings.load(**settings), periodic=Periodic(HealthState())).round(math.inf)
+
+
+@asynccontextmanager
+async def keeping_gates(db, timeout_s=60):
+    async with linked(db, timeout_s) as link:
+        idle = IdleBackoff(listening=lambda: False)
+        keeper = Gatekeeper(link, Settings.load(), periodic=Periodic(HealthState()), clock=DbClock(), idle=idle)
+        task = asyncio.create_task(keeper.run())
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
