@@ -67,6 +67,8 @@ def test_every_call_that_has_waited_at_the_door_is_made_by_the_new_release(blank
     db.execute(render(f"do $x$ begin {migrating.preparation('supervisor')} end $x$", "supervisor"))
     calls = [(db.connect(), call) for call in ANYTHING * 2 if "enqueue" in call]
     expected = [len(conn.execute(call.replace("KEY", "warm")).fetchall()) for conn, call in calls[: len(calls) // 2]]
+    for conn, _ in calls[: len(calls) // 2]:
+        conn.execute("set lock_timeout = '1ms'")
 
     with ThreadPoolExecutor(len(calls)) as pool, db.connect(autocommit=False) as migration:
         migration.execute(script("supervisor", releases.SCHEMAS[release]))

@@ -14,8 +14,9 @@ from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE
 
-_OF_THE_MOMENT: Final = frozenset({"08", "25", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
-"""The classes of SQLSTATEs that stand for the server's state."""
+_OF_THE_MOMENT: Final = frozenset({"08", "25", "26", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
+"""The classes of SQLSTATEs that stand for the server's state. 26: a rollback has made the driver drop the prepared
+statements, and the next call prepares its own again."""
 
 
 def of_the_moment(sqlstate: str | None) -> bool:

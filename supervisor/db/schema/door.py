@@ -23,12 +23,19 @@ FITTED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
 _NEVER_WAIT: Final = {"renew"}
 
 # A transaction that holds one of the tables passes, because the migration waits for it. A session learns of changed
-# functions only when it locks a table, so it reads a small one.
+# functions only when it locks a table, so it reads a small one. The caller's lock_timeout does not apply: after a
+# gather has met its own, a worker of 0.3.0 makes the next job dead that stores a step.
 _DOOR: Final = f"""/*<door*/ begin
     if not pg_catalog.pg_try_advisory_xact_lock_shared({KEY}) then
-        perform pg_catalog.pg_advisory_xact_lock_shared({KEY})
-          where not exists (select from pg_catalog.pg_locks own
-                             where own.pid = pg_catalog.pg_backend_pid() and own.relation = any ('TABLES'));
+        declare
+            patience constant text := pg_catalog.current_setting('lock_timeout');
+        begin
+            perform pg_catalog.set_config('lock_timeout', '0', true);
+            perform pg_catalog.pg_advisory_xact_lock_shared({KEY})
+              where not exists (select from pg_catalog.pg_locks own
+                                 where own.pid = pg_catalog.pg_backend_pid() and own.relation = any ('TABLES'));
+            perform pg_catalog.set_config('lock_timeout', patience, true);
+        end;
     end if;
     perform from pg_catalog.pg_language limit 0;
     if not {FITTED} then
