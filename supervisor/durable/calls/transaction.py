@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import async_transaction
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from supervisor.durable.calls.caller import StepCaller
     from supervisor.durable.host import Commit, HostedRun
     from supervisor.durable.journal.call import Call, Procedure
+
+_IN_FAILED_TRANSACTION: Final = "25P02"
 
 
 class Writes:
@@ -135,12 +137,18 @@ class Writes:
 
     @contextmanager
     def _committing(self, row: Callable[[], StoredStep]) -> Iterator[Commit]:
-        transaction, before, self._row = self._take(), self.row, row
+        has_waited, transaction, before, self._row = self.waits, self._take(), self.row, row
         try:
             yield transaction
         except BaseException as error:
             if not (self.committed or (transaction.was_sent and (sqlstate(error) or "08")[:2] in ("08", "57"))):
                 self.row = before
+            if has_waited and sqlstate(error) == _IN_FAILED_TRANSACTION:
+                raise RuntimeError(
+                    f"step {self.call.label!r} was rolled back, because its function has caught the error of a "
+                    "statement. Its transaction stays open until the function returns: put a statement that may fail "
+                    "into a savepoint, such as conn.transaction() or Django's atomic()"
+                ) from error
             raise
         self.call.step, self.call.has_row = self.row, True
 
