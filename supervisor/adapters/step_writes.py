@@ -24,7 +24,7 @@ from psycopg.generators import execute
 
 from supervisor.adapters.psycopg import adapt, raise_first
 from supervisor.model.steps import inside_step
-from supervisor.patches.sql_text import text_of, writes
+from supervisor.patches.sql_text import defines, text_of, writes
 from supervisor.patches.statement_hook import Sending, watched
 
 REASON: Final = (
@@ -129,10 +129,13 @@ class _Meter:
     def watch(self, statement: Any, _: object) -> Sending | None:
         session, buffer = self.conn.pgconn, buffers.get(self.conn)
         by_step = inside_step.get() is self._step and not (buffer is not None and buffer.sending)
+        text = text_of(statement, self.conn) if by_step and statement is not None else ""
+        if defines(text):
+            self._wrote()
         if by_step == (self._before is not None):
             return None
         if session.pipeline_status:  # it takes no question in between
-            if by_step and statement is not None and writes(text_of(statement, self.conn)):
+            if writes(text):
                 self._wrote()
         elif session.transaction_status == pq.TransactionStatus.INTRANS:
             return self._ask(by_step=by_step)

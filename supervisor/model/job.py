@@ -256,7 +256,8 @@ class Job:
         Each block gets the connection as it was opened, also behind a pooler: settings, temporary tables, cursors,
         advisory locks and LISTEN end with the block. Only a statement that you have made by PREPARE stays. Without a
         pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` limits the block. A custom
-        setting that all blocks need, such as `app.tenant`, belongs in the `options` of the address.
+        setting that all blocks need, such as `app.tenant`, belongs in the `options` of the address. Behind a pooler,
+        use `SET LOCAL` for a custom setting whose name is computed in SQL: nothing else can end it.
 
         **In the function of a step, nothing ends the job.** The writes commit together with that step when its function
         returns, and are rolled back if it raises. Further blocks are savepoints. The same holds for `job_session` and

@@ -1,11 +1,12 @@
-"""Reads three things from the text of SQL that PostgreSQL cannot be asked in time.
+"""Reads from the text of SQL what PostgreSQL cannot be asked in time.
 
 Changes: Nothing. It looks whether a statement would end the transaction, whether it would write to another database
-than the job's, and which custom settings, such as `app.tenant`, it names.
+than the job's or change something else than rows, and which custom settings, such as `app.tenant`, it names.
 
 For: `job.transaction()`, `job_session` and `job_atomic`.
 
-Why: A COMMIT cannot be taken back, the other database may be of any make, and PostgreSQL lists no custom settings.
+Why: A COMMIT cannot be taken back, the other database may be of any make, and PostgreSQL lists neither pending
+notifications nor custom settings.
 
 Without it: Such statements are sent. Behind a pooler and in tests, a custom setting outlasts its block, and one that a
 login trigger has made is lost.
@@ -31,9 +32,12 @@ _QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "de
 _HARMLESS: Final = frozenset(
     {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
 )
+_DEFINITIONS: Final = frozenset(
+    {"create", "alter", "drop", "grant", "revoke", "comment", "security", "reassign", "notify"}
+)
 _SETS: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
 _CUSTOM_SETTING: Final = re.compile(
-    r"""(?:\bset\s+(?:local\s+|session\s+)?"?|')([a-z_]\w*(?:\.[a-z_]\w*)+)["'\s=]""", re.IGNORECASE
+    r"""(?:\bset\s+(?:local\s+|session\s+)?|')([a-z_]\w*(?:\.[a-z_]\w*)+)['\s=]""", re.IGNORECASE
 )
 
 
@@ -60,6 +64,11 @@ def writes(text: str) -> bool:
     return False
 
 
+def defines(text: str) -> bool:
+    """Whether one of the statements in *text* changes something that no table's lock shows, such as a right."""
+    return any(words[0] in _DEFINITIONS for words in _statements(text)) and patch.on
+
+
 def ends_transaction(text: str) -> bool:
     """Whether one of the statements in *text* commits the transaction of PostgreSQL, or rolls all of it back."""
     for words in _statements(text) if _MAY_END.search(text) else ():
@@ -73,7 +82,7 @@ def custom_settings(text: str, parameters: object = None) -> set[str]:
     """The words in *text* and its *parameters* that may be custom settings which it changes."""
     if _SETS.search(text) is None or not patch.on:
         return set()
-    return {name.lower() for name in _CUSTOM_SETTING.findall(f"{text} {parameters!r}")}
+    return {name.lower() for name in _CUSTOM_SETTING.findall(f"{text} {parameters!r}".replace('"', ""))}
 
 
 def _statements(text: str) -> list[list[str]]:

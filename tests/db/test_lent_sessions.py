@@ -17,7 +17,8 @@ from tests.support.pgbouncer import PgBouncer
 STATE = """
 select current_user, current_setting('search_path'), current_setting('work_mem'), current_setting('timezone'),
        current_setting('shop.tenant', true), coalesce(current_setting('shop.clerk', true), ''),
-       to_regclass('pg_temp.stage'), array(select pg_listening_channels()),
+       coalesce(current_setting('shop.desk', true), ''), to_regclass('pg_temp.stage'),
+       array(select pg_listening_channels()),
        (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid())
 """
 DISTURB = """
@@ -83,6 +84,8 @@ async def test_a_pooler_gets_its_session_back_as_it_was(db):
                 with suppress(psycopg.DataError):
                     async with pools.connection() as conn:
                         assert await (await conn.execute(STATE)).fetchone() == opened
+                        await conn.execute("set local plpgsql.check_asserts = off")  # before its library is loaded
+                        await conn.execute('set "shop"."desk" = 7')
                         await conn.execute("select public.disturb(), set_config(%s, 'nord', false)", ["shop.tenant"])
                         await conn.execute("select 1 / %s", [int(result != "fails")])
                         assert await send_last(conn, db.schema, ending(holder, job, result))

@@ -103,6 +103,17 @@ def test_a_function_that_outlasts_its_timeout_is_rolled_back(stage, booked, plai
     assert (stage.play(order).done(), booked()) == ([], [])
 
 
+def test_a_caught_error_that_has_broken_the_transaction_is_explained(stage):
+    def book(conn):
+        with suppress(psycopg.DataError):
+            conn.execute("select 1 / 0")
+
+    def order(job: Job):
+        job.step_transaction("book", book)
+
+    assert "into a savepoint" in stage.start(order).ran[-1].error
+
+
 def test_further_blocks_are_savepoints_also_in_a_block_of_a_step(stage, booked):
     def book(job):
         for what in ("refused", "seat", "refused", "meal"):
@@ -159,6 +170,8 @@ def test_listeners_of_a_session_hear_only_of_the_real_commit(stage, booked):
         ("select book('meal')", "0.3", "dead"),
         ("select book('meal')", "0.2", "done"),
         ("truncate booking", "0.3", "dead"),
+        ("create schema tenant", "0.3", "dead"),
+        ("notify news", "0.3", "dead"),
         ("drop table effects", "0.3", "dead"),
         ("select $$delete$$, nextval('booking_id_seq') from booking for update", "0.3", "done"),
         ("do $$ begin perform count(*) from booking; end $$", "0.3", "done"),

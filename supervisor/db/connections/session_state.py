@@ -18,6 +18,9 @@ from supervisor import compatibility
 LET_GO: Final = ("select pg_my_temp_schema() <> 0, pg_advisory_unlock_all()", "unlisten *")
 """Its first answer says whether the session has had temporary tables."""
 
+VALUE: Final = "case when value <> '' or strpos(name, '.') = 0 then value end"
+"""What restores the setting `name` to `value`. An extension that was loaded since would refuse an empty text."""
+
 _CLEAR: Final = ("reset session authorization", "reset role", "close all", "discard temp")
 _CHANGED: Final = """
 from pg_catalog.pg_settings
@@ -48,13 +51,14 @@ def settings(custom: Iterable[str]) -> str:
     return f"""
     select name, setting {_CHANGED}
     union all select name, coalesce(current_setting(name, true), '') from unnest({_array(custom)}) as name
+               where 'NO_SHOW_ALL' = any (pg_settings_get_flags(name)) is not false
     union all select 'role', current_setting('role') where current_setting('role') <> 'none'
     """
 
 
 def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     """Gives a session of our own the settings *opened* again."""
-    unset = {name for name in custom if not opened[name]}
+    unset = {name for name in custom if opened.get(name) == ""}
     calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in opened.items() if name not in unset]
     return [*_CLEAR, "reset all", f"select {', '.join(calls)}"]
 
@@ -64,7 +68,7 @@ def restore(found: Mapping[str, str]) -> list[str]:
     return [
         *_CLEAR,
         f"select set_config(name, null, false) {_CHANGED} and name <> all ({_array(found)})",
-        f"select set_config(name, value, false) from unnest({_array(found)}, {_array(found.values())})"
+        f"select set_config(name, {VALUE}, false) from unnest({_array(found)}, {_array(found.values())})"
         " as s (name, value) where current_setting(name, true) <> value",
     ]
 

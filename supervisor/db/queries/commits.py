@@ -57,17 +57,17 @@ select json_object_agg(n.name, coalesce(current_setting(n.name, true), ''))::tex
               || string_to_array(%s::text, ' ')) as n (name)
 """
 
-_RESTORE: Final = """
-select set_config(s.key, s.value, true)
-  from json_each_text(%s::text::json) s
- where current_setting(s.key, true) <> s.value
+_RESTORE: Final = f"""
+select set_config(s.name, {session_state.VALUE}, true)
+  from json_each_text(%s::text::json) s (name, value)
+ where current_setting(s.name, true) <> s.value
 """
 
-_RESTORE_SESSION: Final = """
-select set_config(s.key, s.value, false)
-  from json_each_text(%s::text::json) s
- where current_setting(s.key, true) <> s.value
-   and s.key not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
+_RESTORE_SESSION: Final = f"""
+select set_config(s.name, {session_state.VALUE}, false)
+  from json_each_text(%s::text::json) s (name, value)
+ where current_setting(s.name, true) <> s.value
+   and s.name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 """
 
 # No statement puts constraints back into their initial mode, so those that begin as immediate are named.
