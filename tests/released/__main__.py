@@ -11,7 +11,7 @@ from tests.released import tree
 from tests.released.exceptions import left_out
 from tests.upgrade.releases import COMMITS
 
-QUICK = ["testing/test_drain*", "testing/test_run*", "*/test_enqueue_sql*", "durable/test_failures*"]
+QUICK = ["testing/test_drain*", "testing/test_run*", "testing/test_enqueued*", "durable/test_failures*"]
 
 _MIGRATES = "migrate(server.conninfo(making), schema=SCHEMA"
 

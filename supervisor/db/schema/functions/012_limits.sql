@@ -6,8 +6,11 @@
 -- unless_kept: return the problem of a value beyond a limit, or warn of it if the database keeps the point sql_limits
 -- (supervisor/compatibility.py). Internal.
 create or replace function {schema}.unless_kept(p_problem text) returns text
-language plpgsql stable strict as $fn$
+language plpgsql stable as $fn$
 begin
+    if p_problem is null then
+        return null;
+    end if;
     if not exists (select from {schema}.migration m where m.as_release = any ({keep_sql_limits})) then
         return p_problem;
     end if;
@@ -61,8 +64,10 @@ $fn$;
 create or replace function {schema}.name_problem(p_field text, p_name text) returns text
 language plpgsql stable as $fn$
 begin
+    if p_name collate "C" !~ '[^!-~]' then
+        return null;
+    end if;
     return {schema}.unless_kept(case
-        when p_name collate "C" !~ '[^!-~]' then null
         when p_name collate "C" ~ case when getdatabaseencoding() = 'UTF8' then E'[\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]'
                                        else E'[\\u0001-\\u001f\\u007f]' end
             then p_field || ' must not hold control characters or line breaks'
