@@ -99,6 +99,10 @@ class _Records(logging.Handler):
         return False
 
     def _fields(self, record: logging.LogRecord, terminal: logging.Handler | None) -> dict[str, Any]:
+        if isinstance(terminal, logging.StreamHandler) and _is_own(terminal.stream):
+            with terminal.lock or contextlib.nullcontext():
+                terminal.emit(record)  # we cannot see what the wrapper hides, so we make no line
+            return {}
         if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
             return _fields_in(_written_by(terminal, record))
         for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record))]:
@@ -155,7 +159,14 @@ def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:
 def _has_output(handler: logging.Handler) -> bool:
     if isinstance(handler, logging.FileHandler):
         return handler.baseFilename != os.devnull
-    return _is_terminal(getattr(handler, "stream", None))
+    in_memory = isinstance(getattr(handler, "stream", None), io.StringIO)
+    return not in_memory and not isinstance(handler, logging.NullHandler | _Records)
+
+
+def _is_own(stream: object) -> bool:
+    """Whether *stream* is the application's wrapper around stdout or stderr."""
+    of_python = type(stream).__module__.partition(".")[0] in sys.stdlib_module_names
+    return not of_python and stream not in (sys.stdout, sys.stderr)
 
 
 def _is_terminal(stream: Any) -> bool:

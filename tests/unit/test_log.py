@@ -2,7 +2,9 @@
 
 import json
 import logging
+import logging.handlers
 import os
+import queue
 import select
 import signal
 import threading
@@ -422,10 +424,13 @@ class HidingHandler(logging.StreamHandler):
 
 
 @pytest.mark.parametrize("logger", ["", "hiding"])
-@pytest.mark.parametrize("output", ["stderr", "file"])
+@pytest.mark.parametrize("output", ["stderr", "file", "queue"])
 @pytest.mark.parametrize("way", ["filter", "formatter"])
 def test_what_a_handler_of_the_application_hides_stays_hidden(pipe, tmp_path, monkeypatch, logger, output, way):
     own = logging.StreamHandler() if output == "stderr" else logging.FileHandler(tmp_path / "log")
+    if output == "queue":
+        own.close()
+        own = logging.handlers.QueueHandler(queue.Queue())
     if way == "filter":
         own.addFilter(lambda record: vars(record).update(args=("[gone]",)) or True)
     else:
@@ -458,3 +463,16 @@ def test_levels_of_the_application_apply_to_its_own_lines_only(pipe, of_root, of
         logger.info("quiet")
         logger.warning("loud")
     assert [record["event"] for record in pipe.records()] == ["loud", "loud", "quiet", "loud"]
+
+
+def test_a_wrapper_of_stderr_writes_its_lines_alone(pipe):
+    class Wrapper(list):
+        write = list.append
+
+        def fileno(self):
+            return 2
+
+    logging.getLogger().handlers[:] = [logging.StreamHandler(written := Wrapper())]
+    log.configure("json", stream=pipe.stream)
+    logging.getLogger("shop").error("hush")
+    assert (written, pipe.text()) == (["hush\n"], "")
