@@ -14,7 +14,7 @@ from supervisor.client.messages import hand_on_messages, send, send_or_start
 from supervisor.client.nodes import CitusNode, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
-from supervisor.client.signals import signal
+from supervisor.client.signals import remove_signal, signal
 from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
@@ -88,6 +88,7 @@ __all__ = [
     "publish",
     "publish_many",
     "release_order",
+    "remove_signal",
     "reschedule_jobs",
     "result_of",
     "retry_jobs",

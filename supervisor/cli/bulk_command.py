@@ -118,6 +118,8 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
             say(f"left alone: {_some(answer.left)}: {given.why_left}")
         if missing:
             say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(missing)}")
+    if answer.added:
+        say(f"added meanwhile, as follow-ups are: {_some(answer.added)}: {given.verb} again after the end")
     if missing or answer.left:
         raise typer.Exit(exit_codes.FAILED)
 

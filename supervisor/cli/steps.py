@@ -17,6 +17,7 @@ from supervisor.runtime import exit_codes
 def signal(
     name: Annotated[str, typer.Argument(help="The name that jobs wait for, such as approval:17.", show_default=False)],
     value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="What the jobs get, as JSON.")] = "null",
+    remove: Annotated[bool, typer.Option("--remove", help="Erase the signal with its value instead.")] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
@@ -27,16 +28,23 @@ def signal(
     from supervisor.client import signals
 
     given = _json("VALUE-JSON", value)
+    if remove and given is not None:
+        raise wrong_use("--remove", "takes only the name of the signal, and no value")
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
-        first = signals.signal(conn, name, given, schema=settings.schema_)
+        if remove:
+            changed = signals.remove_signal(conn, name, schema=settings.schema_)
+        else:
+            changed = signals.signal(conn, name, given, schema=settings.schema_)
     if as_json:
-        output.print_json({"name": name, "first": first})
-    elif first:
-        output.console().print("sent", style="green")
+        output.print_json({"name": name, "removed" if remove else "first": changed})
+    elif changed:
+        output.console().print("removed" if remove else "sent", style="green")
+    elif remove:
+        say(f"there is no signal {name!r}: nothing was changed")
     else:
         say(f"signal {name!r} was sent before, and the first one counts: nothing was changed")
-    if not first:
+    if not changed:
         raise typer.Exit(exit_codes.FAILED)
 
 

@@ -27,7 +27,7 @@ from supervisor.runtime.encryption import seal
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncUserConn, UserConn
 
-__all__ = ["signal"]
+__all__ = ["remove_signal", "signal"]
 
 KEPT_S: Final = 30 * 86_400.0
 MAX_KEPT_S: Final = 366 * 86_400.0
@@ -70,3 +70,19 @@ def signal(
     text = encode_value(value, field="value", max_bytes=MAX_STEP_BYTES)
     kept_s = check_seconds("keep", keep, MAX_KEPT_S)
     return adapters.of(conn).run(signals_sql.signal(where, name, seal(text), kept_s))
+
+
+@overload
+def remove_signal(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
+@overload
+def remove_signal(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+def remove_signal(
+    conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
+) -> bool | Coroutine[Any, Any, bool]:
+    """Erase the signal *name* with its value, and return whether there was one. The arguments are as for `signal`.
+
+    Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
+    """
+    where = queue_schema(schema)
+    check_key("name", name, MAX_STEP_NAME_BYTES)
+    return adapters.of(conn).run(signals_sql.remove(where, name))

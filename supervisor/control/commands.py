@@ -37,6 +37,7 @@ class Answer:
         left: Jobs that it has found, but left alone.
         missing: Jobs that it has not found with a fitting status.
         moved: The jobs that have a new time.
+        added: Jobs that match, but were added after a delete by tag began, such as the follow-ups of deleted jobs.
     """
 
     done: int = 0
@@ -44,6 +45,7 @@ class Answer:
     left: list[int] = field(default_factory=list)
     missing: list[int] = field(default_factory=list)
     moved: dict[int, Moved] = field(default_factory=dict)
+    added: list[int] = field(default_factory=list)
 
     def note(self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked: int = 0) -> None:
         """Add the result of *batch*. *asked* of the jobs *done* were only asked to stop."""

@@ -8,7 +8,7 @@ Elsewhere: what commands have in common (commands.py); the functions for program
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
@@ -172,6 +172,28 @@ class DeleteJobs(JobCommand):
 
     def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
         return replace(super().listed(wanted, ids), statuses=STATUSES)
+
+    def carry_out(
+        self,
+        schema: str,
+        jobs: Selection | list[int],
+        start: paging.Place | None = None,
+        watch: Callable[[Answer, int], object] | None = None,
+    ) -> Operation[Answer]:
+        if isinstance(jobs, list) or "tags" not in jobs.conditions or jobs.among is not None or self.disturbs(jobs):
+            return (yield from super().carry_out(schema, jobs, start, watch))
+        # A deleted job leaves its tags to the jobs that it has started, so one round can make more jobs match.
+        start, done = start or (yield from paging.begin(schema)), 0
+
+        def in_all(answer: Answer, size: int) -> None:
+            if watch is not None:
+                watch(replace(answer, done=done + answer.done), size)
+
+        while (answer := (yield from super().carry_out(schema, jobs, start, in_all))).done:
+            done += answer.done
+        now = yield from paging.begin(schema)
+        added = yield from paging.count(schema, jobs, now._replace(after=start.upto), kept=None)
+        return replace(answer, done=done, added=added.ids)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:

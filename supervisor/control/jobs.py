@@ -355,6 +355,9 @@ def delete_jobs(
     The arguments are as for `cancel_jobs`. Running jobs are left alone, so check `running` in the answer. Jobs that
     wait for a deleted job that was not done are cancelled, and a gather of a deleted job fails.
 
+    Gathered jobs and follow-ups have the tags of their job. Deleting a queued job adds its follow-up, so repeat a
+    delete by tag until it finds nothing.
+
     A transaction must be READ COMMITTED, and should be short: workers store no log lines until it ends.
     """
     return _give(

@@ -8,7 +8,17 @@ import psycopg
 import pytest
 from cryptography.fernet import Fernet
 
-from supervisor import NewJob, cancel_jobs, delete_jobs, enqueue, enqueue_many, list_jobs, result_of
+from supervisor import (
+    NewJob,
+    cancel_jobs,
+    delete_jobs,
+    enqueue,
+    enqueue_many,
+    list_jobs,
+    remove_signal,
+    result_of,
+    signal,
+)
 from supervisor.control.paging import BATCH
 from supervisor.db.queries.steps import Wait
 from supervisor.db.schema.rights import TABLES
@@ -268,3 +278,14 @@ def test_a_key_that_is_held_in_other_states_is_shown_and_found(options: Any, db:
     assert [(one.id, one.unique_key) for one in list_jobs(conn, key="u")] == [(job, "u")]
     assert delete_jobs(conn, key="u") == (1, 0)
     assert [one.id for one in list_jobs(conn)] == [other]
+
+
+def test_a_removed_signal_still_reaches_the_job_that_waited_for_it(db: Database) -> None:
+    worker, job = Holder(db), add(db)
+    worker.wait(worker.claim().jobs[0], Wait("go", 1, 1, "signal", None, "go"))
+    signal(worker.conn, "go", MARK)
+    with psycopg.connect(logins.as_login(db, db.conninfo, "producer"), autocommit=True) as producer:
+        assert [remove_signal(producer, "go") for _ in range(2)] == [True, False]
+    check_gates(db)
+    assert (worker.claim().ids, marked(db)) == ([job], {"job", "step"})
+    assert signal(worker.conn, "go", "anew")

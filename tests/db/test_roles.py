@@ -13,6 +13,7 @@ from psycopg import errors
 from supervisor.client.enqueueing import enqueue, enqueue_many
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
+from supervisor.db.schema.rights import LOOKUPS
 from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, RolesRefused, names
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.new_job import NewJob
@@ -97,7 +98,9 @@ def test_every_table_view_and_function_has_its_rights_stated(db: Database) -> No
 
 def test_functions_of_producers_and_operators_run_with_their_owners_rights_and_a_pinned_path(db: Database) -> None:
     for name, _, definer, settings in functions(db):
-        if {"producer", "operator"} & set(FUNCTIONS[name]):
+        if name in LOOKUPS:  # whoever may read the view can call them, and must see no more by that
+            assert definer == (name == "done_at"), name
+        elif {"producer", "operator"} & set(FUNCTIONS[name]):
             assert definer, f"{name} must be SECURITY DEFINER: its callers have no right to change a table"
         if definer:
             assert "search_path=pg_catalog, pg_temp" in settings, f"{name} must pin its search_path"

@@ -166,3 +166,11 @@ def test_the_steps_of_a_done_job_are_shown_from_the_history(cli: Cli, db: Databa
     assert [value["amount"] for _, value in step["value"]] == ["0", "1"]
     assert "step children: its jobs are done" in cli("jobs", "story", str(job_id)).out
     assert "d.child" in cli("jobs", "show", str(job_id)).out
+
+
+def test_a_signal_is_removed(cli: Cli, db: Database) -> None:
+    assert cli("signal", ODD, "1").out == "sent\n"
+    cli("signal", ODD, "1", "--remove").refused(exit_codes.USAGE, "no value")
+    assert cli("signal", ODD, "--remove", "--json").document == {"name": ODD, "removed": True}
+    cli("signal", ODD, "--remove").refused(exit_codes.FAILED, "there is no signal")
+    assert not db.rows("select from supervisor.signal")

@@ -10,6 +10,7 @@ That of 0.3.0 has the same, and jobs with branches, caught errors, messages, str
 
 import sys
 
+import psycopg
 import pytest
 
 from supervisor.db.schema.migrate import known_version, migrate
@@ -137,6 +138,17 @@ def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stor
         ("supervisor.enqueue", "EXECUTE"),
         ("job", "SELECT"),
     }
+
+
+def test_a_login_that_may_only_read_the_view_still_finds_its_jobs(stored, release):
+    stored.execute("revoke all on all functions in schema supervisor from public")
+    stored.execute("grant usage on schema supervisor to pg_monitor; grant select on supervisor.jobs to pg_monitor")
+
+    upgrade(stored, release, False)
+
+    with psycopg.connect(stored.server.superuser_conninfo(stored.name, options="-crole=pg_monitor")) as conn:
+        found = conn.execute("select id from supervisor.jobs_of(array(select id from supervisor.jobs)) order by id")
+        assert found.fetchall() == stored.rows("select id from supervisor.jobs order by id")
 
 
 @pytest.mark.parametrize("as_script", [False, True])

@@ -3,13 +3,12 @@
 -- Params   ids. chars: the most characters of each. most: a payload that takes more bytes of storage is not read.
 -- Returns  id, bytes of storage, the text (null: too large), and whether it is encrypted. No row if it is not kept.
 -- Index    job_pkey, dead_letter_pkey, history_id.
-select named.id, j.bytes, left(j.payload::text, %(chars)s::integer),
+select j.id, j.bytes, left(j.payload::text, %(chars)s::integer),
        case when jsonb_typeof(j.payload) = 'object'
             then j.payload ?& '{key_id,encrypted}' and j.payload - 'key_id' - 'encrypted' = '{}' else false end
-  from unnest(%(ids)s::bigint[]) as named (id)
- cross join lateral (select pg_column_size(x.payload) as bytes,
-                            case when pg_column_size(x.payload) <= %(most)s::integer then x.payload end as payload
-                       from {schema}.jobs x where x.id = named.id offset 0) j
+  from (select x.id, pg_column_size(x.payload) as bytes,
+               case when pg_column_size(x.payload) <= %(most)s::integer then x.payload end as payload
+          from {schema}.jobs_of(%(ids)s::bigint[]) x offset 0) j
  where j.bytes is not null
 
 
@@ -66,11 +65,11 @@ select s.parent, s.name, s.opened_at, extract(epoch from s.expires_at - clock_ti
 -- Index    tally_pkey: one range of minutes.
 select case when %(queues)s::text[] is null then '' else t.queue end as queue, t.event,
        (%(minutes)s::integer - 1
-        - extract(epoch from date_trunc('minute', clock_timestamp()) - t.minute)::integer / 60) as minute,
+        - extract(epoch from date_trunc('minute', statement_timestamp()) - t.minute)::integer / 60) as minute,
        sum(t.n)::bigint as n
   from {schema}.tally t
- where t.minute > date_trunc('minute', clock_timestamp()) - make_interval(mins => %(minutes)s::integer)
-   and t.minute <= date_trunc('minute', clock_timestamp())
+ where t.minute > date_trunc('minute', statement_timestamp()) - make_interval(mins => %(minutes)s::integer)
+   and t.minute <= date_trunc('minute', statement_timestamp())
    and (%(queues)s::text[] is null or t.queue = any (%(queues)s::text[]))
  group by 1, 2, 3
 

@@ -8,7 +8,7 @@ select l.queue, max(extract(epoch from pg_catalog.clock_timestamp() - x.run_at))
  cross join lateral (
        select j.run_at from {schema}.job j
         where j.queue = l.queue and j.priority = l.priority and j.lease is null
-          and j.run_at <= pg_catalog.clock_timestamp() and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
+          and j.run_at <= pg_catalog.statement_timestamp() and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
         order by j.run_at, j.id + 0 limit 1) x
  group by l.queue
  order by l.queue
@@ -24,8 +24,8 @@ select l.queue, max(extract(epoch from pg_catalog.clock_timestamp() - x.run_at))
 --          on; step_pkey and need_job_pkey once per job that is at no gate.
 select 'gone', x.job_id
   from (select g.job_id, g.gate from {schema}.gated g order by g.job_id limit %(limit)s) x
- where not exists (select from {schema}.job j where j.id = x.job_id)
-   and not (x.gate in ({cancelled_gate}, {dead_gate}) and exists (select from {schema}.dead_letter d where d.id = x.job_id))
+ where not exists (select from {schema}.job j where j.id = x.job_id offset 0)
+   and not (x.gate in ({cancelled_gate}, {dead_gate}) and exists (select from {schema}.dead_letter d where d.id = x.job_id offset 0))
 union all
 select 'stuck', y.id
   from {schema}.lane l
@@ -33,9 +33,9 @@ select 'stuck', y.id
        select j.id, j.lease from {schema}.job j
         where j.queue = l.queue and j.priority = l.priority and j.run_at = {parked_at}
         order by j.run_at, j.id + 0 limit %(limit)s) y
- where y.lease is null and not exists (select from {schema}.gated g where g.job_id = y.id and g.gate is not null)
-   and not exists (select from {schema}.step s where s.job_id = y.id and s.state || '' = 'waiting')
-   and not exists (select from {schema}.need_job w where w.job_id = y.id and coalesce(w.waits, false))
+ where y.lease is null and not exists (select from {schema}.gated g where g.job_id = y.id and g.gate is not null offset 0)
+   and not exists (select from {schema}.step s where s.job_id = y.id and s.state || '' = 'waiting' offset 0)
+   and not exists (select from {schema}.need_job w where w.job_id = y.id and coalesce(w.waits, false) offset 0)
 
 
 -- doctor_history: find the next days that have no partition of history, and count the rows in the default partition.

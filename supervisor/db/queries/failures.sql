@@ -31,14 +31,14 @@ select l.failure, l.type, l.message, l.place, l.kind, l.job_id,
        d.count as dead, r.count as retried, h.count as last_hour, b.count as hour_before, l.kinds
   from latest l
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and f.dead limit %(most)s) x) d
+                      where f.failure = l.failure and f.dead order by f.job_id limit %(most)s) x) d
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and not f.dead limit %(most)s) x) r
+                      where f.failure = l.failure and not f.dead order by f.job_id limit %(most)s) x) r
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and f.at > now() - interval '1 hour' limit %(most)s) x) h
+                      where f.failure = l.failure and f.at > now() - interval '1 hour' order by f.at limit %(most)s) x) h
  cross join lateral (select count(*) from (select from {schema}.failed_job f
                       where f.failure = l.failure and f.at > now() - interval '2 hours'
-                        and f.at <= now() - interval '1 hour' limit %(most)s) x) b
+                        and f.at <= now() - interval '1 hour' order by f.at limit %(most)s) x) b
  order by l.at desc
 
 

@@ -4,12 +4,10 @@
 -- Returns  one row: ids, edge, looked, and the lines as JSON text (null: none), in the order of ids.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 select f.ids, f.edge, f.looked,
-       (select json_agg(j order by i.place)::text
-          from unnest(f.ids) with ordinality as i (id, place)
-         cross join lateral (
-               select id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
+       (select json_agg(j order by case when %(after)s::bigint is null then -j.id else j.id end)::text
+         from (select id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
                       finished_at, reason, left(last_error, 2000) as last_error, waits_for {added_columns}, {row_is_waiting} as waiting
-                 from {schema}.jobs where id = i.id offset 0) j
+                 from {schema}.jobs_of(f.ids) jobs) j
          where %(whole)s::boolean)
   from {schema}.find_jobs(%(filter)s::jsonb, %(after)s::bigint, %(upto)s::bigint, %(among)s::bigint[], %(window)s::integer,
                           %(most)s::integer) f
@@ -20,7 +18,7 @@ select f.ids, f.edge, f.looked,
 -- Returns  one row: the id (0 when there are no jobs), and the database's time in whole seconds since 1970.
 -- Index    job_pkey, dead_letter_pkey, history_id, from their upper ends.
 select greatest((select max(id) from {schema}.job), (select max(id) from {schema}.dead_letter),
-                (select max(id) from {schema}.history), 0),
+                ({schema}.done_span(null, null, 1)).highest, 0),
        floor(extract(epoch from clock_timestamp()))::bigint
 
 

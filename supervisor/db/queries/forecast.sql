@@ -14,14 +14,8 @@ with days as (  -- the partitions that cover the 15 minutes, and the page of eac
 ), recent as materialized (
     select h.*
       from days
-     cross join lateral (
-           select h.queue, h.priority, h.kind, h.started_at, extract(epoch from h.finished_at - h.started_at)::float8 as took_s
-             from {schema}.history h
-            where h.finished_at >= greatest(now() - interval '15 minutes', days.since)
-              and h.finished_at < days.since + interval '24 hours'
-              and h.started_at is not null
-              and h.ctid >= ('(' || greatest(0, days.first_page) || ',0)')::tid
-           offset 0) h)
+     cross join lateral {schema}.done_lately(greatest(now() - interval '15 minutes', days.since), days.since + interval '24 hours',
+                                             greatest(0, days.first_page)) h)
 select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
        to_json(percentile_disc(array[0, .05, .1, .15, .2, .25, .3, .35, .4, .45, .5, .55, .6, .65, .7, .75, .8, .85, .9, .95, 1])
                within group (order by r.took_s))::text,
@@ -45,8 +39,7 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
                                  then (p.detail -> 'slots')::integer * jsonb_array_length(p.detail -> 'workers') end), 0)::integer
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
-  from {schema}.jobs v
- where v.id = %(id)s::bigint
+  from {schema}.jobs_of(array[%(id)s::bigint]) v
 
 
 -- jobs_before: count the queued jobs that start before a job of the same queue, by kind.

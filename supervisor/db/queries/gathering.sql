@@ -25,11 +25,7 @@ select id, kind, status, value, reason, last_error, owed from {schema}.gathered_
 
 
 -- gathered_kinds: the kinds of jobs in any state. A job whose record is gone has no row.
-select k.id, k.kind
-  from (select i.id, coalesce((select j.kind from {schema}.job j where j.id = i.id),
-                              (select d.kind from {schema}.dead_letter d where d.id = i.id), {schema}.done_kind(i.id)) as kind
-          from unnest(%(ids)s::bigint[]) as i (id) offset 0) k
- where k.kind is not null
+select j.id, j.kind from {schema}.jobs_of(%(ids)s::bigint[]) j
 
 
 -- limit_lock_wait: let the rest of the transaction wait for a lock for at most ms milliseconds (55P03).

@@ -24,9 +24,8 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
        (select j.finish_by from {schema}.job j where j.id = %(id)s::bigint) as finish_by,
        (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting
-  from {schema}.jobs
-  left join {schema}.result r on r.job_id = id and r.expires_at > now()
- where id = %(id)s::bigint
+  from {schema}.jobs_of(array[%(id)s::bigint]) jobs
+  left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()
 
 
 -- job_names: read what a link to each of these jobs says.
@@ -34,11 +33,9 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
 -- Returns  a row per job that exists: id, kind, status, run_at, and waiting as in show_job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
-select j.*
-  from unnest(%(ids)s::bigint[]) as i (id)
- cross join lateral (
-       select id, kind, status, run_at, {row_is_waiting} as waiting
-         from {schema}.jobs where id = i.id offset 0) j
+select id, kind, status, run_at, {row_is_waiting} as waiting
+  from {schema}.jobs_of(%(ids)s::bigint[]) jobs
+ order by array_position(%(ids)s::bigint[], id)
 
 
 -- job_steps: read the steps of one job, for people.
@@ -66,12 +63,11 @@ with known as (
      union all
     select e.ordinality, e.name, e.number, e.kind, e.state, e.value, e.failures, e.last_error, e.began_at, e.ended_at,
            null, null, e.jobs, e.seen, null, e.follow_up, e.undone_at, e.item
-      from {schema}.history h
+      from {schema}.done_jobs(array[%(id)s::bigint]) h
      cross join lateral rows from (json_to_recordset(h.steps) as (
            name text, number integer, kind text, state text, value json, failures integer, last_error text,
            began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer, follow_up bigint, undone_at timestamptz,
-           item text)) with ordinality as e
-     where h.id = %(id)s::bigint),
+           item text)) with ordinality as e),
 chosen as materialized (
     select k.*, k.state = 'failed' and k.last_error is not null as erred, count(*) over () as steps_all from known k
      order by (k.ended_at is null and k.seen is distinct from 0 or k.again = 'answer') is true desc, k.place desc

@@ -27,9 +27,10 @@ select {schema}.close_session(%(session)s)
 -- Index    job_pkey, dead_letter_pkey, history_id.
 with held as (
     select h.id, h.claims, h.gone, jsonb_build_array(jsonb_build_object('event', 'crashed', 'claims', h.claims)) as charge
-      from unnest(%(ids)s::bigint[], %(claims)s::bigint[], %(gone)s::boolean[]) as h (id, claims, gone))
+      from unnest(%(ids)s::bigint[], %(claims)s::bigint[], %(gone)s::boolean[]) as h (id, claims, gone)),
+done as materialized (select h.id, h.errors from {schema}.done_jobs(%(ids)s::bigint[]) h where h.errors is not null)
 select held.id, held.claims
   from held
- where exists (select from {schema}.job j where j.id = held.id and (held.gone or j.errors @> held.charge))
-    or exists (select from {schema}.dead_letter d where d.id = held.id and d.errors @> held.charge)
-    or exists (select from {schema}.history h where h.id = held.id and h.errors @> held.charge)
+ where exists (select from {schema}.job j where j.id = held.id and (held.gone or j.errors @> held.charge) offset 0)
+    or exists (select from {schema}.dead_letter d where d.id = held.id and d.errors @> held.charge offset 0)
+    or exists (select from done h where h.id = held.id and h.errors @> held.charge)

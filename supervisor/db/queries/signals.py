@@ -1,4 +1,4 @@
-"""Operations that send signals on a caller's connection."""
+"""Operations that send and remove signals on a caller's connection."""
 
 from __future__ import annotations
 
@@ -13,4 +13,10 @@ if TYPE_CHECKING:
 def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]:
     """Send the signal *name* with *value* (JSON text). Return whether it is the first one of this name."""
     [row] = yield from ask(schema, "signal", name=name, value=value, keep_s=keep_s)
+    return bool(row[0])
+
+
+def remove(schema: str, name: str) -> Operation[bool]:
+    """Erase the signal *name*. Return whether there was one."""
+    [row] = yield from ask(schema, "remove_signal", name=name)
     return bool(row[0])

@@ -8,14 +8,13 @@ select 1 from {schema}.ask_stack(%(id)s::bigint)
 -- Index    job_pkey, stack_job.
 select v.status, s.name, p.version, coalesce(p.expires_at > clock_timestamp(), false), to_json(clock_timestamp()) #>> '{}' as now,
        to_json(a.at) #>> '{}', a.answer
-  from {schema}.jobs v
+  from {schema}.jobs_of(array[%(id)s::bigint]) v
   left join {schema}.job j on j.id = %(id)s::bigint
   left join {schema}.session s on s.id = j.lease
   left join {schema}.parent p on p.id = s.parent
   left join lateral (select x.at, x.answer from {schema}.stack x
                       where x.job_id = j.id and x.claims = j.claims and j.lease is not null and x.answer is not null
                       order by x.at desc limit 1) a on true
- where v.id = %(id)s::bigint
 
 
 -- open_stack_questions: list the jobs about which somebody has asked lately, and has got no answer since.

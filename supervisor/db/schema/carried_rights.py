@@ -7,6 +7,8 @@ A new object gets
 * each right that someone had on all of the queue's objects of its kind, as after `grant ... on all tables in schema`.
   The four group roles are left out here, because rights.py states their rights.
 
+Whoever may read the view `jobs` may also call a new function of LOOKUPS.
+
 PostgreSQL opens a new function to PUBLIC. Unless one of the two rules does so too, it is closed again if it has had a
 namesake, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
 
@@ -18,7 +20,7 @@ Elsewhere: the rights of the group roles (roles.py).
 from collections.abc import Iterable
 from typing import Final
 
-from supervisor.db.schema.rights import FUNCTIONS, PURPOSES, SEQUENCES, TABLES
+from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
 
 # One row for each right; an object without any has a row of nulls.
 _RIGHTS: Final = """
@@ -61,6 +63,9 @@ _CARRY: Final = """
                 select m.kind, m.identity, e.grantee, e.privilege, e.grantable
                   from made m join earlier e using (kind, name) where e.grantee is not null
                  union
+                select m.kind, m.identity, e.grantee, 'EXECUTE', false from made m, earlier e
+                 where m.name = any ({lookups}) and e.name = 'jobs' and e.privilege = 'SELECT'
+                 union
                 select m.kind, m.identity, a.grantee, a.privilege, a.grantable from made m join on_all a using (kind))
             select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from made m
              where m.grantee = 0
@@ -87,7 +92,8 @@ def note() -> str:
 
 def carry() -> str:
     """PL/pgSQL that gives the objects made since `note` their rights. It still has its placeholders."""
-    return _CARRY.format(rights=_RIGHTS, ours=_array([*TABLES, *SEQUENCES, *FUNCTIONS]), purposes=_array(PURPOSES))
+    ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
+    return _CARRY.format(rights=_RIGHTS, ours=ours, purposes=_array(PURPOSES), lookups=_array(LOOKUPS))
 
 
 def _array(names: Iterable[str]) -> str:

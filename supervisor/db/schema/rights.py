@@ -106,6 +106,9 @@ SEQUENCES: Final[tuple[str, ...]] = (
 )
 """The sequences of identity columns and of fronts. No role needs a right to them, and none has one."""
 
+LOOKUPS: Final = ("jobs_of", "done_jobs", "done_at", "done_span", "done_lately")
+"""The functions through which clients read jobs. They show no job to a caller without a right to the tables."""
+
 _WORKER: Final = ("worker",)
 _OPERATOR: Final = ("operator",)
 _WORKER_AND_OPERATOR: Final = ("worker", "operator")
@@ -347,7 +350,6 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "delete_steps": _WORKER,
     "leave_to_later": _WORKER,
     "begun_by_0_2": _WORKER,
-    "done_kind": _WORKER,
     "journal_release": _WORKER,
     "note_release": _WORKER,
     "beyond_0_3": ("worker", "operator", "reader"),
@@ -418,6 +420,12 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "delete_job": _OPERATOR,
     "release_waiting": (),
     "forget_notes": (),
+    "bequeath_tags": (),
+    "remove_signal": ("producer", "worker", "operator"),
+    **dict.fromkeys(LOOKUPS, ("worker", "operator", "reader")),
+    "likely_day": (),
+    "done_with_tags": (),
+    "kept_steps": (),
     "cancels_of": _WORKER,
     "has_text": (),
     "find_jobs": ("worker", "operator", "reader"),

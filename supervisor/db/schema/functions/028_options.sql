@@ -137,14 +137,14 @@ $fn$;
 -- An id that was never given out is refused. A parent that has ended is fine. A named database has given out none
 -- between its earlier ids and its range (naming.py): those are the ids of other databases.
 create or replace function {schema}.parents_problem(p_after bigint[]) returns text
-language sql as $fn$
+language sql {pinned_scans} as $fn$
     select 'after: no job has the id ' || a.id
       from (select distinct unnest(p_after) as id) a
      cross join (select case when s.is_called then s.last_value else 0 end as last, s.tableoid as id from {schema}.job_id_seq s) s
      where a.id < 1 or (a.id > s.last or case when a.id / {id_range} = s.last / {id_range} then false
                 else a.id < (select q.seqmin from pg_catalog.pg_sequence q where q.seqrelid = s.id)
                  and a.id > (select substring(pg_catalog.obj_description(s.id, 'pg_class') from 'earlier ids up to ([0-9]+)$')::bigint) end)
-           and not exists (select from {schema}.job j where j.id = a.id)
+           and not exists (select from {schema}.job j where j.id = a.id offset 0)
      order by a.id limit 1
 $fn$;
 
@@ -157,7 +157,7 @@ language sql as $fn$
     with recursive up (id) as (
         select unnest(p_after)
          union
-        select l.parent from {schema}.job_after l join up on l.child = up.id),
+        select l.parent from up cross join lateral (select x.parent from {schema}.job_after x where x.child = up.id offset 0) l),
     walked as materialized (
         select up.id from up limit 10001 + cardinality(p_after))
     select case when bool_or(w.id = p_id) then 'after: job ' || p_id || ' would wait for itself'
@@ -171,7 +171,7 @@ $fn$;
 -- Params   jobs: a JSON array of objects with after, unique_key and on_conflict, as enqueue_many takes them.
 -- Returns  a row for each job with a problem: ord (from 1), problem.
 create or replace function {schema}.after_problem(jobs jsonb) returns table (ord integer, problem text)
-language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+language sql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
     select w.ord, w.problem
       from (select e.ordinality::integer as ord,
                    coalesce({schema}.parents_problem(x.after),

@@ -51,7 +51,7 @@ $fn$;
 --          replaced.
 create or replace function {schema}.add_keyed(p_id bigint, p record, p_gated boolean, p_gate {schema}.gated)
 returns table (id bigint, created boolean, replaced boolean)
-language plpgsql as $fn$
+language plpgsql {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
     v_row_holds boolean := p.unique_states is null or p.unique_states @> array['queued', 'running'];
@@ -223,7 +223,7 @@ $fn$;
 -- After its time a key is held only while its job is queued or running. So the row stays, with only these two states,
 -- and is checked again later. If the job's own row has the key, the row of unique_hold is removed.
 create or replace function {schema}.prune_holds(p_limit integer) returns bigint
-language plpgsql as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_count bigint;
 begin
@@ -231,7 +231,7 @@ begin
         select x.unique_key, array(select s from unnest(x.states) s where s in ('queued', 'running')) as living,
                exists (select from {schema}.job j where j.id = x.job_id and j.unique_key is null) as needed
           from {schema}.unique_hold x
-         where x.until < clock_timestamp()
+         where x.until < statement_timestamp()
          order by x.until limit p_limit
            for update skip locked),
     gone as (

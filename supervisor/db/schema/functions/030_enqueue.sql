@@ -145,12 +145,14 @@ begin
         v_gate := row(null, null, p.run_at, p.ordering_key, coalesce(p.on_dead = 'hold', false), p.concurrency_key, p.concurrency_limit,
                       p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
     end if;
+    -- A job that is moved to its place leaves an index entry, which each later enqueue of the transaction reads.
+    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at and (p.unique_key is null or p.on_conflict <> 'replace') then
+        v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], '{}'))[1];
+        p.run_at := v_place;
+    end if;
     if p.unique_key is null then
-        if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
-            v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], '{}'))[1];
-        end if;
         insert into {schema}.job as j (run_at, gated, {new_columns}, {kept_names})
-        values (case when v_gated then {schema}.parked_at() else coalesce(v_place, p.run_at) end, nullif(v_gated, false),
+        values (case when v_gated then {schema}.parked_at() else p.run_at end, nullif(v_gated, false),
                 {p.new_columns}, {p.kept_stored})
         returning j.id, true into id, created;
         if v_gated then

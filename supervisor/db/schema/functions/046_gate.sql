@@ -347,7 +347,7 @@ begin
     with entered as (
         update {schema}.gated g
            set due_at = v_now,
-               gate = case when exists (select from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather')
+               gate = case when exists (select from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' offset 0)
                            then {parents_gate}
                            else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end
          where g.job_id = any (p_ids)
@@ -493,7 +493,7 @@ $fn$;
 --
 -- Params   p_ids: jobs whose dead letters have just been removed. p_limit: the most starts of rate keys to remove.
 create or replace function {schema}.prune_gates(p_ids bigint[], p_limit integer) returns bigint
-language plpgsql as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_keys  text[];
     v_count bigint;
@@ -508,12 +508,12 @@ begin
     select array_agg(gone.ordering_key) filter (where gone.gate = {dead_gate} and gone.ordering_hold) into v_keys from gone;
     perform {schema}.freed(v_keys, null);
     delete from {schema}.rate s where s.ctid = any (array(
-        select x.ctid from {schema}.rate x where x.until < clock_timestamp() - interval '1 minute'
+        select x.ctid from {schema}.rate x where x.until < statement_timestamp() - interval '1 minute'
            and not exists (select from {schema}.rate_owed o where o.key = x.key)
          order by x.until limit p_limit for update skip locked));
     get diagnostics v_count = row_count;
     delete from {schema}.rate_owed o where o.id = any (array(
-        select x.id from {schema}.rate_owed x where x.until < clock_timestamp() order by x.until limit p_limit for update skip locked));
+        select x.id from {schema}.rate_owed x where x.until < statement_timestamp() order by x.until limit p_limit for update skip locked));
     get diagnostics v_debts = row_count;
     return v_count + v_debts;
 end

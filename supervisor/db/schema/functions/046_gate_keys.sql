@@ -57,7 +57,7 @@ $fn$;
 -- Returns  the ids that held a key.
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.release_order(p_ids bigint[]) returns setof bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_ids  bigint[];
     v_keys text[];

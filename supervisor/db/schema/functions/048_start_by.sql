@@ -19,7 +19,8 @@ begin
                start_by = least({schema}.parked_at(), l.within + coalesce(
                    (select g.due_at from {schema}.gated g where g.job_id = l.id and g.gate is not null), greatest(j.run_at, j.created_at)))
           from unnest(p_ids, p_within) as l (id, within)
-         where j.id = l.id
+         cross join lateral (select x.ctid from {schema}.job x where x.id = l.id offset 0) own
+         where j.ctid = own.ctid
         returning j.id, j.start_by)
     insert into {schema}.gate_note (at, gate, key)
     select date_trunc('second', l.start_by) + interval '1 second', {start_gate}, l.id from limited l;

@@ -104,7 +104,8 @@ declare
 begin
     for r in
         select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
-         where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null and j.run_at < {schema}.parked_at()
+         where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null
+           and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane does not fit
          order by j.id
            for update skip locked
     loop
@@ -123,7 +124,10 @@ begin
         return;
     end if;
     v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids);
-    update {schema}.job j set run_at = p.at from unnest(v_ids, v_places) as p (id, at) where j.id = p.id;
+    update {schema}.job j set run_at = p.at
+      from unnest(v_ids, v_places) as p (id, at)
+     cross join lateral (select x.ctid from {schema}.job x where x.id = p.id offset 0) own
+     where j.ctid = own.ctid;
     if cardinality(v_ids) > 1 then
         perform {schema}.await_place(v_places);
     end if;

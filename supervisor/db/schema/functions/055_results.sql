@@ -170,25 +170,30 @@ begin
         select array_agg(l.id) into v_locked from (
             select j.id from {schema}.job j where j.id = any (p_ids) order by j.id for key share skip locked) l;
     end if;
-    for id in select distinct i.id from unnest(p_ids) as i (id) order by 1 loop
-        select s.status, s.value, s.kept_until, s.reason, s.last_error, s.attempts
-          into status, value, kept_until, reason, last_error, attempts
-          from (select case when j.lease is null then 'queued' else 'running' end as status, null::text as value,
-                       null::timestamptz as kept_until, null::text as reason, j.last_error, j.attempts, 1 as rank
-                  from {schema}.job j where j.id = await_results.id
+    -- One statement reads all tables, because jobs move between them.
+    for id, status, value, kept_until, reason, last_error, attempts in
+        with known as materialized (
+            select j.id, case when j.lease is null then 'queued' else 'running' end as status, null::jsonb as value,
+                   null::timestamptz as kept_until, null::text as reason, j.last_error, j.attempts, 1 as rank
+              from {schema}.job j where j.id = any (p_ids)
+            union all
+            select d.id, d.status, null, null, d.reason, d.last_error, d.attempts, 2
+              from {schema}.dead_letter d where d.id = any (p_ids)
+            union all
+            select r.job_id, 'done', r.value, r.expires_at, null, null, null, 3
+              from {schema}.result r where r.job_id = any (p_ids) and r.expires_at > clock_timestamp())
+        select distinct on (s.id) s.id, s.status, s.value::text, s.kept_until, s.reason, s.last_error, s.attempts
+          from (table known
                 union all
-                select d.status, null, null, d.reason, d.last_error, d.attempts, 2
-                  from {schema}.dead_letter d where d.id = await_results.id
-                union all
-                select 'done', r.value::text, r.expires_at, null, null, null, 3
-                  from {schema}.result r where r.job_id = await_results.id and r.expires_at > clock_timestamp()
-                union all
-                select 'done', null, h.result_until, null, h.last_error, h.attempts, 4
-                  from {schema}.history h where h.id = await_results.id
+                select h.id, 'done', null, h.result_until, null, h.last_error, h.attempts, 4
+                  from {schema}.done_jobs(array(select unnest(p_ids) except select k.id from known k)) h
                 union all  -- a caller that has seen the job takes it for done if it is nowhere to be found
-                select 'cancelled', null, null, 'deleted', null, null, 5
-                  from {schema}.deleted_job x where x.id = await_results.id and x.cancelled) s
-         order by s.rank limit 1;
+                select x.id, 'cancelled', null, null, 'deleted', null, null, 5
+                  from {schema}.deleted_job x where x.id = any (p_ids) and x.cancelled
+                union all
+                select unnest(p_ids), null, null, null, null, null, null, 6) s
+         order by s.id, s.rank
+    loop
         busy := false;
         if status in ('queued', 'running') then
             busy := p_waiter is not null and id <> all (coalesce(v_locked, '{}'));

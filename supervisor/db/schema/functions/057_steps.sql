@@ -245,7 +245,7 @@ $fn$;
 -- Returns  whether the run holds its job. The call may be repeated.
 create or replace function {schema}.start_afresh(p_session bigint, p_id bigint, p_claims bigint, p_payload text, p_headers text)
 returns boolean
-language plpgsql as $fn$
+language plpgsql {pinned_scans} as $fn$
 begin
     if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[true]) is null then
         return false;
@@ -259,11 +259,35 @@ begin
 end
 $fn$;
 
--- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by free_keys.
+-- kept_steps: the steps of a job as the history keeps them. Internal; called by steps_ended.
 --
 -- Values   are kept only where the history keeps payloads, and of each job only the first 16 MiB: a column cannot hold
 --          more than 1 GB. A NUL becomes the six characters of its escape: no function of PostgreSQL can look into JSON
 --          that has one anywhere.
+create or replace function {schema}.kept_steps(p_id bigint, p_values boolean) returns json
+language plpgsql stable as $fn$
+begin
+    return (select json_agg(json_build_object(
+                       'name', g.name, 'number', g.number, 'kind', g.kind, 'state', g.state,
+                       'value', case when g.upto > 16777216 or g.upto is null then null
+                                     when strpos(g.value::text, E'\\u0000') = 0 then g.value
+                                     else regexp_replace(g.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end,
+                       'failures', g.failures,
+                       'last_error', g.last_error, 'began_at', g.began_at, 'ended_at', g.ended_at, 'jobs', g.jobs,
+                       'seen', g.seen, 'follow_up', g.follow_up, 'undone_at', g.undone_at,
+                       'item', case when g.item is not null and p_values then g.identity -> 'item' end)
+                       order by g.place, g.name, g.number)
+              from (select s.*, sum(case when p_values then octet_length(s.value::text) end)
+                                    over (order by s.place, s.name, s.number) as upto
+                      from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
+                             union all
+                            select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
+                     where s.job_id = p_id and s.kind <> 'branch') g);
+end
+$fn$;
+
+-- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by free_keys.
+--
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.steps_ended(p_ids bigint[]) returns void
 language plpgsql security definer
@@ -279,25 +303,10 @@ begin
     perform {schema}.detach_streams(x.job_id, true)
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
-    update {schema}.history h
-       set steps = (select json_agg(json_build_object(
-                               'name', g.name, 'number', g.number, 'kind', g.kind, 'state', g.state,
-                               'value', case when g.upto > 16777216 or g.upto is null then null
-                                             when strpos(g.value::text, E'\\u0000') = 0 then g.value
-                                             else regexp_replace(g.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end,
-                               'failures', g.failures,
-                               'last_error', g.last_error, 'began_at', g.began_at, 'ended_at', g.ended_at, 'jobs', g.jobs,
-                               'seen', g.seen, 'follow_up', g.follow_up, 'undone_at', g.undone_at,
-                               'item', case when g.item is not null and h.payload is not null then g.identity -> 'item' end)
-                               order by g.place, g.name, g.number)
-                      from (select s.*, sum(case when h.payload is not null then octet_length(s.value::text) end)
-                                            over (order by s.place, s.name, s.number) as upto
-                              from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
-                                     union all
-                                    select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
-                             where s.job_id = h.id and s.kind <> 'branch') g)
-     -- The time finds the partition. The clock may have been set back since the transaction began.
-     where h.id = any (p_ids) and h.finished_at >= least(now(), v_now - interval '1 minute');
+    -- Planned with the times, it locks only today. The clock may have been set back since the transaction began.
+    execute 'update {schema}.history h set steps = {schema}.kept_steps(h.id, h.payload is not null)
+              where h.id = any ($1) and h.finished_at between $2 and $3'
+      using p_ids, least(now(), v_now - interval '1 minute'), greatest(now(), v_now) + interval '1 hour';
     perform {schema}.delete_steps(p_ids);
 end
 $fn$;

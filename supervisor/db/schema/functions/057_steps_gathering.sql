@@ -189,21 +189,6 @@ begin
 end
 $fn$;
 
--- done_kind: the kind of a job in the history; null if it is not there. Internal.
---
--- Locks    none afterwards. The search locks each day of the history, and rolling its block back frees them.
-create or replace function {schema}.done_kind(p_id bigint) returns text
-language plpgsql stable {pinned_scans} as $fn$
-declare
-    v_kind text;
-begin
-    select h.kind into v_kind from {schema}.history h where h.id = p_id limit 1;
-    raise sqlstate 'QS003';
-exception when sqlstate 'QS003' then
-    return v_kind;
-end
-$fn$;
-
 -- gathered_ends: how members of the job p_id have ended.
 --
 -- Returns  a row for each of the first ids, in their order: as many as have 8 MiB together, and at least one. kind and
@@ -239,7 +224,7 @@ begin
           left join {schema}.job_after l on l.parent = m.id and l.child + 0 = p_id
          cross join lateral (select v_kinds ->> m.id::text as kind) h;
         if status is null then
-            kind := {schema}.done_kind(id);
+            kind := (select h.kind from {schema}.done_jobs(array[gathered_ends.id]) h limit 1);
             status := case when kind is not null then 'done' end;
         end if;
         return next;

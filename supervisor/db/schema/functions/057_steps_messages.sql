@@ -78,12 +78,15 @@ declare
     v_now   timestamptz := clock_timestamp();
     v_count integer;
 begin
-    with due as materialized (
+    with locked as materialized (
         select m.job_id, m.id,
                exists (select from {schema}.job j where j.id = m.job_id offset 0)
-               or exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0)
-               or exists (select from {schema}.history h where h.id = m.job_id and h.payload is not null offset 0) as stays
+               or exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0) as living
           from {schema}.message m where m.check_at < v_now order by m.check_at limit p_limit for update of m skip locked),
+    due as materialized (
+        select l.job_id, l.id, l.living or l.job_id in (
+                   select h.id from {schema}.done_jobs(array(select x.job_id from locked x)) h where h.payload is not null) as stays
+          from locked l),
     kept as (
         update {schema}.message m set check_at = v_now + interval '1 day'
           from due d where d.stays and m.job_id = d.job_id and m.id = d.id),

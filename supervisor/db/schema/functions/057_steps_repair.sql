@@ -84,9 +84,9 @@ begin
         select s.job_id, s.name, s.number, s.jobs is null as anew from {schema}.step s
          where s.job_id = any (p_ids) and s.state = 'failed' and s.origin is null and not {schema}.acted_on(s)),
     forgotten as (
-        delete from {schema}.step s using last l where l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
+        delete from {schema}.step s using last l where l.anew and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
     update {schema}.step s set state = 'waiting', ended_at = null
-      from last l where not l.anew and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
+      from last l where not l.anew and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
 end
 $fn$;
 
@@ -139,7 +139,7 @@ $fn$;
 -- Returns  the id; no row if the job is not dead or cancelled.
 -- Rights   as retry_job.
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text, p_new_keys boolean) returns setof bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_place integer;
 begin
@@ -159,7 +159,7 @@ $fn$;
 
 -- retry_job_from with the keys that the steps have.
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text) returns setof bigint
-language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+language sql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
     select * from {schema}.retry_job_from(p_id, p_step, false)
 $fn$;
 
@@ -173,7 +173,7 @@ $fn$;
 -- Rights   as retry_job.
 create or replace function {schema}.answer_step(p_id bigint, p_step text, p_value json default null, p_again boolean default false)
 returns setof bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_step {schema}.step;
 begin

@@ -16,7 +16,7 @@ declare
                                        (select d.status::text from {schema}.dead_letter d where d.id = p_job));
 begin
     if v_status is distinct from 'living' then
-        return coalesce(v_status, case when {schema}.done_kind(p_job) is null then 'unknown' else 'done' end);
+        return coalesce(v_status, case when {schema}.done_at(array[p_job]) = '{}' then 'unknown' else 'done' end);
     end if;
     -- Counting takes long, and ids that lie close together make it needless.
     if (select max(m.id) - min(m.id) + 1 from {schema}.message m where m.job_id = p_job) >= {max_messages} then
@@ -117,7 +117,7 @@ begin
     update {schema}.message m
        set job_id = p_job, step = null,
            (unique_key, starts) = (select m.unique_key, m.starts where not p_started or m.id > (select min(x.id) from left_over x))
-      from left_over l where m.job_id = l.job_id and m.id = l.id;
+      from left_over l where m.job_id = l.job_id and m.id = l.id and m.job_id = any (array(select x.job_id from left_over x));
     perform {schema}.note_unreceived(array[p_job]);
 end
 $fn$;
@@ -128,7 +128,7 @@ $fn$;
 -- Returns  refusal: as try_send.
 create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
                                                       out id bigint, out created boolean, out refusal text)
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_key   text;
     v_ended bigint;

@@ -199,7 +199,7 @@ create or replace function {schema}.prune_streams(p_limit integer) returns integ
 language plpgsql {pinned_joins} as $fn$
 declare
     v_ids    bigint[] := array(select distinct x.job_id from (
-        select p.job_id from {schema}.stream_part p where p.expires_at < clock_timestamp() order by p.expires_at limit p_limit) x);
+        select p.job_id from {schema}.stream_part p where p.expires_at < statement_timestamp() order by p.expires_at limit p_limit) x);
     v_events integer;
     v_parts  integer;
     v_needed bigint[];
@@ -209,7 +209,7 @@ begin
         select i from unnest(v_ids) as i
          where exists (select from {schema}.job j where j.id = i offset 0)
             or exists (select from {schema}.dead_letter d where d.id = i offset 0)
-            or exists (select from {schema}.history h where h.id = i and h.finished_at > now() - {streams_kept} offset 0));
+            or i in (select h.id from {schema}.done_jobs(v_ids) h where h.finished_at > now() - {streams_kept}));
     update {schema}.stream_part p set expires_at = now() + {streams_kept} where p.ctid = any (array(
         select x.ctid from {schema}.stream_part x where x.job_id = any (v_needed) and x.expires_at < now() for update skip locked));
     get diagnostics v_later = row_count;
@@ -259,7 +259,7 @@ begin
                       (select 'living' from {schema}.job x where x.id = r.id),
                       (select d.status::text from {schema}.dead_letter d where d.id = r.id),
                       (select case when h.finished_at > v_now - {streams_kept} then 'done' else 'gone' end
-                         from {schema}.history h where h.id = r.id limit 1),
+                         from unnest({schema}.done_at(array[r.id])) as h (finished_at) limit 1),
                       (select case when max(p.expires_at) > v_now then 'done' when count(*) > 0 then 'gone' end
                          from {schema}.stream_part p where p.job_id = r.id),
                       (select 'gone' from {schema}.deleted_job x where x.id = r.id)) as status,

@@ -195,7 +195,7 @@ $fn$;
 -- Locks    If another transaction has sent this name and has not committed, this waits for it.
 -- Rights   those of its owner, as an enqueue.
 create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_earlier {schema}.signal;
 begin

@@ -171,7 +171,7 @@ $fn$;
 -- Locks    the dead letters of such jobs, in the order of ids.
 -- Rights   those of its owner.
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 begin
     p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds));
     if p_kinds <> '{}' then

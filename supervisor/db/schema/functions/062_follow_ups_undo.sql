@@ -106,7 +106,7 @@ $fn$;
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_headers jsonb;
     v_step    record;

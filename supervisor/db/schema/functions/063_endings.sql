@@ -17,7 +17,7 @@ begin
              union
             select l.parent, m.lives
               from own o
-              join {schema}.job_after l on l.child = o.id and l.failed = 'gather'
+              join lateral (select x.* from {schema}.job_after x where x.child = o.id offset 0) l on l.failed = 'gather'
              cross join lateral (select true as lives, j.headers, j.cancel_at from {schema}.job j where j.id = l.parent
                                   union all
                                  select false, d.headers, d.finished_at from {schema}.dead_letter d
@@ -96,7 +96,8 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_holders bigint[] := array(
         with recursive above (id) as (
-            select p_id union select l.child from above a join {schema}.job_after l on l.parent = a.id and l.failed = 'gather')
+            select p_id union select l.child from above a
+              join lateral (select x.* from {schema}.job_after x where x.parent = a.id offset 0) l on l.failed = 'gather')
         select a.id from above a where exists (select from {schema}.key_hold h where h.job_id = a.id offset 0));
 begin
     if v_holders <> '{}' then

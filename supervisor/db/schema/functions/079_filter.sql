@@ -45,7 +45,7 @@ $fn$;
 -- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth.
 --          For tags also job_tags, dead_letter_tags and history_tags.
 -- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
---          constants only.
+--          constants only. It has the times of the done jobs that it reads, so it locks only their days (016_lookup.sql).
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.find_jobs(
     p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
@@ -102,7 +102,10 @@ declare
     v_sign  constant integer := case when p_after is null then -1 else 1 end;
     v_tags  constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
     v_table text;
+    v_tagged text;
     v_rare  boolean;
+    v_since timestamptz;
+    v_until timestamptz;
     v_gathered bigint[];
 begin
     -- A condition that is ignored would let a command reach more jobs.
@@ -114,8 +117,8 @@ begin
         v_gathered := array(
             select unnest(s.jobs) from {schema}.step s where s.job_id = (p_filter ->> 'parent')::bigint
              union
-            select unnest(e.jobs) from {schema}.history h cross join lateral json_to_recordset(h.steps) as e (jobs bigint[])
-             where h.id = (p_filter ->> 'parent')::bigint);
+            select unnest(e.jobs) from {schema}.done_jobs(array[(p_filter ->> 'parent')::bigint]) h
+             cross join lateral json_to_recordset(h.steps) as e (jobs bigint[]));
         if p_among is null then
             execute 'select array(select id from unnest($1) as id where ' || v_next || ')'
                into p_among using v_gathered, p_after, p_upto, p_window;
@@ -129,24 +132,30 @@ begin
           using case when p_filter -> 'status' = '["dead"]' then array[true] else array[true, false] end,
                 p_after, p_upto, p_window, p_filter ->> 'failure';
     end if;
+    if p_among is null and p_filter -> 'status' ? 'done' then
+        select s.since, s.until into v_since, v_until
+          from {schema}.done_span(p_after, p_upto, greatest(p_window, case when p_filter ? 'tags' then 1000 end)) s;
+    end if;
     if p_among is null and p_filter ? 'tags' and to_regclass('{schema}.history_tags') is not null then
         -- The index of tags has no order, so each use of it reads all jobs that have them. That is quick for rare tags,
         -- and skips long stretches without them. Where one in a hundred of the next jobs has them, reading by id is quicker.
         p_among := '{}';
-        for v_table in
-            select '{schema}.' || t.name
-              from (values ('job', '{queued, scheduled, waiting, running}'::text[]), ('dead_letter', '{dead, cancelled}'),
-                           ('history', array['done'])) as t (name, words)
+        for v_table, v_tagged in
+            select t.rows, coalesce(t.tagged, '(select id from ' || t.rows || ' where tags @> $1 offset 0) x')
+              from (values ('{queued, scheduled, waiting, running}'::text[], '{schema}.job', null),
+                           ('{dead, cancelled}', '{schema}.dead_letter', null),
+                           (array['done'], '(select * from {schema}.history where finished_at between $6 and $7) h',
+                            '{schema}.done_with_tags($1) as id')) as t (words, rows, tagged)
              where p_filter -> 'status' ?| t.words
         loop
             execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100
                        from (select tags from ' || v_table || ' where ' || v_next || ') x'
-               into v_rare using v_tags, p_after, p_upto, 1000;
+               into v_rare using v_tags, p_after, p_upto, 1000, p_among, v_since, v_until;
             perform set_config('enable_bitmapscan', v_rare::text, true);
             execute 'select array(select id from unnest($5 || array(select id from '
-                    || case when v_rare then '(select id from ' || v_table || ' where tags @> $1 offset 0) x' else v_table end
+                    || case when v_rare then v_tagged else v_table end
                     || ' where ' || v_next || ')) as id where ' || v_next || ')'
-               into p_among using v_tags, p_after, p_upto, p_window, p_among;
+               into p_among using v_tags, p_after, p_upto, p_window, p_among, v_since, v_until;
             perform set_config('enable_bitmapscan', 'off', true);
         end loop;
     end if;
@@ -164,7 +173,8 @@ begin
                       where $1 -> 'status' ?| '{dead, cancelled}' and $read$ || v_next || $read$)
                     union all
                     (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
-                      where $1 -> 'status' ? 'done' and $read$ || v_next || $read$)) x),
+                      where case when $5 is null then finished_at between $10 and $11 else $12 <> '{}' and finished_at = any ($12) end
+                        and $read$ || v_next || $read$)) x),
         read as (  -- up to this id, all tables are read
             select coalesce($5[$4], $7 * min(t.last)) as edge
               from (select max($7 * id) as last from seen where $5 is null group by source having count(*) = $4) t)
@@ -173,7 +183,8 @@ begin
           from read
     $read$ into ids, edge, looked
     using p_filter, p_after, p_upto, p_window, p_among,
-          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most, v_gathered;
+          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most, v_gathered,
+          v_since, v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end;
     if cardinality(ids) = p_most then
         edge := ids[p_most];
     end if;

@@ -7,7 +7,7 @@
 --          A job whose follow-up is still to come waits for it (062_follow_ups.sql).
 -- Rights   those of its owner. An operator needs only EXECUTE, and no right to change a table.
 create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_back  bigint[];
     v_gated bigint[];
@@ -15,11 +15,12 @@ begin
     update {schema}.dead_letter d set unique_key = null
      where d.id = any (p_ids) and exists (
            select from {schema}.job j
-             join {schema}.gated w on w.job_id = j.id and w.gate in ({parents_gate}, {order_gate})
+             join lateral (select x.* from {schema}.gated x where x.job_id = j.id offset 0) w on w.gate in ({parents_gate}, {order_gate})
             where j.unique_key = d.unique_key
               and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false)
-                                                          and g.ordering_key = w.ordering_key)
-                   or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold')));
+                                                          and g.ordering_key = w.ordering_key offset 0)
+                   or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold' offset 0))
+           offset 0);
     perform {schema}.await_follow_ups(p_ids);
     with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) returning d.*),
     added as (
@@ -30,7 +31,7 @@ begin
                                                            'status', b.status, 'attempt', b.attempts, 'claims', b.claims)),
                {b.retried_columns}
           from back b
-          left join {schema}.gated g on g.job_id = b.id
+          left join lateral (select x.job_id from {schema}.gated x where x.job_id = b.id offset 0) g on true
          order by b.unique_key nulls first, b.id  -- in the order in which bulks insert keys, so that the two cannot deadlock
         returning id, gated)
     select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
@@ -167,7 +168,7 @@ begin
     end if;
     for v_job in
         select j.* from {schema}.job j
-         where j.id = any (p_ids) and j.lease is null and j.run_at < 'infinity'
+         where j.id = any (p_ids) and j.lease is null and isfinite(j.run_at)
          order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id
            for update  -- a weaker lock is not enough: see 046_gate.sql
     loop

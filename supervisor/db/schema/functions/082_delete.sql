@@ -70,6 +70,44 @@ begin
 end
 $fn$;
 
+-- bequeath_tags: give the tags of jobs that are being deleted to their follow-ups and to the own members of their gathers,
+-- so that a delete by tag still finds these. Only those that release 0.3.0 has added lack them. Internal.
+create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    r       record;
+    v_heirs bigint[];
+begin
+    for r in
+        select x.id, x.tags, f.id as follow_up,
+               array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
+                      union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
+                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
+          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
+                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
+                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
+         cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
+         where x.tags <> '{}'
+    loop
+        continue when r.members = '{}' and r.follow_up is null;
+        loop  -- a job that moves to another table meanwhile is missed once
+            v_heirs := array(
+                select j.id from {schema}.jobs_of(r.members || r.follow_up) j
+                 where (j.tags @> r.tags) is not true
+                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
+                        or j.id = r.follow_up and j.headers is null));
+            exit when v_heirs = '{}';
+            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see 046_gate.sql
+            update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || r.tags)) where j.id = any (v_heirs);
+            update {schema}.dead_letter d set tags = tsvector_to_array(array_to_tsvector(d.tags || r.tags)) where d.id = any (v_heirs);
+            execute 'update {schema}.history h set tags = tsvector_to_array(array_to_tsvector(h.tags || $3))
+                      where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2)'
+              using v_heirs, {schema}.done_at(v_heirs), r.tags;
+        end loop;
+    end loop;
+end
+$fn$;
+
 -- delete_job: erase jobs in any state but running, with their steps, messages, streams, logs, results and errors. A command
 -- of operators.
 --
@@ -90,6 +128,7 @@ declare
     v_ids    bigint[];
     v_gates  {schema}.gated[];
     v_noted  boolean;
+    v_errors text[];
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'delete_job needs READ COMMITTED, not %: it must see all that a job has written',
@@ -108,7 +147,7 @@ begin
     busy as (select l.id from living l except select unnest(v_queued || v_buried))
     select array(select b.id from busy b),
            array(select l.id from living l
-                  union select h.id from {schema}.history h where h.id = any (p_ids)
+                  union select h.id from {schema}.done_jobs(p_ids) h
                   -- These may outlast the history.
                   union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
                   union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
@@ -120,12 +159,16 @@ begin
       into v_left, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
 
+    perform {schema}.bequeath_tags(v_ids);
     perform {schema}.release_waiting(v_ids, v_queued || v_buried);
     perform {schema}.cancel_job(v_queued, null);
-    with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error),
-    done as (delete from {schema}.history h where h.id = any (v_ids) returning h.last_error)
+    execute 'with done as (delete from {schema}.history h
+                            where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2) returning h.last_error)
+             select array(table done)'
+       into v_errors using v_ids, {schema}.done_at(v_ids);
+    with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error)
     update {schema}.need n set error = null  -- a need quotes the error of one of its jobs
-     where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all table done) e);
+     where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all select unnest(v_errors)) e);
     perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
     delete from {schema}.result r where r.job_id = any (v_ids);
     delete from {schema}.message m where m.job_id = any (v_ids);
@@ -149,5 +192,28 @@ begin
       from unnest(v_ids) as i (id)
         on conflict do nothing;
     return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_left) as i (id) order by 1;
+end
+$fn$;
+
+-- remove_signal: erase a signal with its value. For every language:
+--
+--     select supervisor.remove_signal('approval:17');
+--
+-- Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
+--
+-- Returns  whether there was such a signal.
+-- Locks    the signal, and the waits that have not read it yet.
+-- Rights   as signal.
+create or replace function {schema}.remove_signal(p_name text) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_signal {schema}.signal;
+begin
+    delete from {schema}.signal g where g.name = p_name returning g.* into v_signal;
+    if not found then
+        return false;
+    end if;
+    perform {schema}.hand_signal(v_signal, null);
+    return true;
 end
 $fn$;

@@ -330,7 +330,7 @@ $fn$;
 --
 -- Returns  as enqueue.
 create or replace function {schema}.run_schedule(name text, by text default null) returns table (id bigint, created boolean)
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
     v_row {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
@@ -438,7 +438,7 @@ create or replace function {schema}.add_schedule(
     name text, kind text, cron text, payload jsonb default '{}', tz text default 'UTC', missed integer default 1,
     options jsonb default '{}'
 ) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
     v_problem text;
@@ -504,7 +504,7 @@ $fn$;
 -- Returns  whether there was such an entry.
 -- Rights   as enqueue.
 create or replace function {schema}.remove_schedule(name text) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 begin
     delete from {schema}.schedule s where s.name = remove_schedule.name and s.added_at is not null;

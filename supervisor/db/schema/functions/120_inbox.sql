@@ -5,7 +5,7 @@
 --          transaction is rolled back, this one is the first.
 create or replace function {schema}.first_seen(p_consumer text, p_event_id text) returns boolean
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp set enable_seqscan = off as $fn$
+set search_path = pg_catalog, pg_temp set enable_seqscan = off {pinned_scans} as $fn$
 begin
     if (octet_length(p_consumer) between 1 and 128 and octet_length(p_event_id) between 1 and 512) is not true then
         raise exception 'consumer must be 1 to 128 bytes long, and event_id 1 to 512' using errcode = '22023';
@@ -54,7 +54,7 @@ $fn$;
 --          have the event's source, under event.
 -- Returns  how many events were new. The others are duplicates, for which nothing is done.
 create or replace function {schema}.receive(p_consumer text, p_event_ids text[], p_jobs jsonb) returns integer
-language plpgsql as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_sources text[] := array(
         select j.value -> 'headers' -> 'event' ->> 'source'
@@ -95,7 +95,7 @@ create or replace function {schema}.tidy_outbox(
     p_keep_sent interval, p_keep_inbox interval, p_keep_parked interval, p_limit integer
 ) returns integer
 language plpgsql security definer
-set search_path = pg_catalog, pg_temp set timezone = 'UTC' set lock_timeout = '200ms' as $fn$
+set search_path = pg_catalog, pg_temp set timezone = 'UTC' set lock_timeout = '200ms' {pinned_joins} as $fn$
 declare
     v_day   date := (clock_timestamp() at time zone 'UTC')::date;
     v_name  text;
@@ -137,25 +137,25 @@ begin
         when lock_not_available then null;  -- a session reads the partition: the next call tries again
     end;
     delete from {schema}.outbox_sent_default s where s.ctid = any (array(
-        select x.ctid from {schema}.outbox_sent_default x where x.sent_at < clock_timestamp() - p_keep_sent limit p_limit));
+        select x.ctid from {schema}.outbox_sent_default x where x.sent_at < statement_timestamp() - p_keep_sent limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
     delete from only {schema}.inbox i where i.ctid = any (array(
         select x.ctid from only {schema}.inbox x
-         where x.seen_at < clock_timestamp() - p_keep_inbox order by x.seen_at limit p_limit));
+         where x.seen_at < statement_timestamp() - p_keep_inbox order by x.seen_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
     delete from {schema}.inbox_received i where i.ctid = any (array(
         select x.ctid from {schema}.inbox_received x
-         where x.seen_at < clock_timestamp() - p_keep_inbox order by x.seen_at limit p_limit));
+         where x.seen_at < statement_timestamp() - p_keep_inbox order by x.seen_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
     delete from {schema}.inbox_parked i where i.id = any (array(
-        select x.id from {schema}.inbox_parked x where x.parked_at < clock_timestamp() - p_keep_parked
+        select x.id from {schema}.inbox_parked x where x.parked_at < statement_timestamp() - p_keep_parked
          order by x.parked_at limit p_limit));
     get diagnostics v_count = row_count;
     v_total := v_total + v_count;
-    delete from {schema}.relay r where r.expires_at < clock_timestamp() - interval '1 hour';
+    delete from {schema}.relay r where r.expires_at < statement_timestamp() - interval '1 hour';
     return v_total;
 end
 $fn$;

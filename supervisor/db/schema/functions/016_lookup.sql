@@ -1,0 +1,160 @@
+-- Finding jobs by id, whatever the length of the history.
+--
+-- A statement that names history or the view jobs locks every day of the history until its transaction ends, unless it
+-- is planned with a time. So these functions first find out when the jobs were done, and then read only those days.
+--
+-- What must hold   All are stable, so they see one snapshot, and miss no job that moves between tables.
+--                  A search of many days stands in a block that is rolled back, which frees its locks.
+-- Rights           those of the caller, unless a function says otherwise.
+
+-- likely_day: the first day (UTC) on which a job with this id or a higher one was done, found by halving. Internal.
+--
+-- Most jobs are done on the day on which they get their id. Days without new jobs can mislead it.
+create or replace function {schema}.likely_day(p_id bigint) returns timestamptz
+language plpgsql stable as $fn$
+declare
+    c_today   constant timestamptz := date_trunc('day', statement_timestamp(), 'UTC');
+    v_least   integer := 0;  -- days ago
+    v_most    integer := (select count(*) from pg_catalog.pg_inherits i where i.inhparent = '{schema}.history'::regclass);
+    v_ago     integer;
+    v_reached boolean;
+begin
+    while v_least < v_most loop
+        v_ago := (v_least + v_most + 1) / 2;
+        execute 'select exists (select from {schema}.history h where h.id >= $1 and h.finished_at >= $2 and h.finished_at < $3)'
+           into v_reached using p_id, c_today - v_ago * interval '24 hours', c_today - (v_ago - 1) * interval '24 hours';
+        if v_reached then
+            v_least := v_ago;
+        else
+            v_most := v_ago - 1;
+        end if;
+    end loop;
+    return c_today - v_least * interval '24 hours';
+end
+$fn$;
+
+-- done_at: the times at which those of these jobs were done that the history has. Internal.
+--
+-- Order    It reads yesterday and today, then the likely day and the next, and all days only for ids that are still missing.
+-- Locks    none of the history afterwards.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+-- Rights   those of its owner: a caller may have a right only to the view jobs.
+create or replace function {schema}.done_at(p_ids bigint[]) returns timestamptz[]
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+declare
+    v_left  bigint[] := array(
+        select i.id from unnest(p_ids) as i (id)
+         where i.id is not null and not exists (select from {schema}.job j where j.id = i.id offset 0)
+           and not exists (select from {schema}.dead_letter d where d.id = i.id offset 0)
+         order by 1);
+    v_all   timestamptz[] := '{}';
+    v_day   timestamptz;
+    v_found bigint[];
+    v_times timestamptz[];
+begin
+    for try in 1 .. 2 loop
+        exit when v_left = '{}';
+        v_day := case try when 1 then date_trunc('day', statement_timestamp(), 'UTC') - interval '24 hours'
+                          else {schema}.likely_day(v_left[1]) end;
+        execute 'select array_agg(h.id), array_agg(distinct h.finished_at) from {schema}.history h
+                  where h.id = any ($1) and h.finished_at >= $2 and h.finished_at < $3'
+           into v_found, v_times using v_left, v_day, v_day + interval '48 hours';
+        v_all := v_all || v_times;
+        v_left := array(select unnest(v_left) except select unnest(v_found) order by 1);
+    end loop;
+    if v_left <> '{}' then
+        v_all := v_all || array(select h.finished_at from {schema}.history h
+                                 where h.id = any (v_left) and h.id between v_left[1] and v_left[cardinality(v_left)]);
+    end if;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return v_all;
+end
+$fn$;
+
+-- done_jobs: the rows of the history with these ids. Internal.
+create or replace function {schema}.done_jobs(p_ids bigint[]) returns setof {schema}.history
+language plpgsql stable rows 1 {pinned_scans} as $fn$
+declare
+    v_times constant timestamptz[] := {schema}.done_at(p_ids);
+begin
+    if v_times <> '{}' then
+        return query execute 'select * from {schema}.history h where h.id = any ($1) and h.finished_at = any ($2)' using p_ids, v_times;
+    end if;
+end
+$fn$;
+
+-- jobs_of: the rows of the view jobs with these ids, in no order. Internal.
+create or replace function {schema}.jobs_of(p_ids bigint[]) returns setof {schema}.jobs
+language plpgsql stable rows 1 {pinned_joins} as $fn$
+declare
+    v_id    bigint;
+    v_left  bigint[];
+    v_times timestamptz[];
+begin
+    for v_id in select distinct unnest(p_ids) loop
+        -- Only a condition on the time keeps the planner from locking the days.
+        return query select * from {schema}.jobs j where j.id = v_id and (j.status <> 'done' or j.finished_at = '-infinity');
+        if not found then
+            v_left := v_left || v_id;
+        end if;
+    end loop;
+    v_times := case when v_left is not null then {schema}.done_at(v_left) end;
+    if v_times <> '{}' then
+        -- isfinite rules out the table job. With "is not null", PostgreSQL 15 would skip the default partition.
+        return query execute $$select * from {schema}.jobs j
+                                where j.id = any ($1) and j.finished_at = any ($2) and isfinite(j.finished_at) and j.status = 'done'$$
+         using v_left, v_times;
+    end if;
+end
+$fn$;
+
+-- done_span: from when until when the next jobs of the history were done, in the order of ids. Internal.
+--
+-- Params   as those of find_jobs.
+-- Returns  also the highest of their ids. All are null if there is no such job.
+-- Locks    none afterwards.
+-- Index    history_id: one descent for each day, with a plan that is kept.
+create or replace function {schema}.done_span(p_after bigint, p_upto bigint, p_window integer,
+                                              out since timestamptz, out until timestamptz, out highest bigint)
+language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+begin
+    p_upto := coalesce(p_upto, 9223372036854775807);
+    if p_after is null then
+        select min(x.finished_at), max(x.finished_at), max(x.id) into since, until, highest
+          from (select h.id, h.finished_at from {schema}.history h where h.id <= p_upto order by h.id desc limit p_window) x;
+    else
+        select min(x.finished_at), max(x.finished_at), max(x.id) into since, until, highest
+          from (select h.id, h.finished_at from {schema}.history h where h.id > p_after and h.id <= p_upto order by h.id limit p_window) x;
+    end if;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return;
+end
+$fn$;
+
+-- done_with_tags: the ids of the jobs of the history that have all these tags. Internal.
+--
+-- Locks    none afterwards.
+-- Index    history_tags: one descent for each day, with a plan that is kept.
+create or replace function {schema}.done_with_tags(p_tags text[]) returns setof bigint
+language plpgsql stable {pinned_scans} set enable_bitmapscan = on as $fn$
+begin
+    return query select h.id from {schema}.history h where h.tags @> p_tags;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return;
+end
+$fn$;
+
+-- done_lately: the runs that were done between two times of one day, from a page of its partition on. Internal.
+create or replace function {schema}.done_lately(p_since timestamptz, p_before timestamptz, p_page bigint)
+returns table (queue text, priority smallint, kind text, started_at timestamptz, took_s float8)
+language plpgsql stable as $fn$
+begin
+    return query execute 'select h.queue, h.priority, h.kind, h.started_at, extract(epoch from h.finished_at - h.started_at)::float8
+                            from {schema}.history h
+                           where h.finished_at >= $1 and h.finished_at < $2 and h.started_at is not null and h.ctid >= $3'
+     using p_since, p_before, ('(' || p_page || ',0)')::tid;
+end
+$fn$;

@@ -1,0 +1,47 @@
+"""A marker that was written through every feature is in no table after a delete by tag."""
+
+import pytest
+
+from supervisor import NewJob, delete_jobs, remove_signal, send_or_start, signal
+from tests.db.test_delete import MARK, marked
+
+OTHER = "bob@example.org"
+ENDS = ("done", "dead", "need", "jobs")
+_STATES = """
+select array[count(*) filter (where status = 'done'), count(*) filter (where status = 'dead'),
+             count(waits_for), count(*)] from supervisor.jobs
+"""
+
+
+@pytest.mark.parametrize("tagged", [True, False], ids=["now", "as 0.3.0 has left it"])
+def test_nothing_of_a_customer_stays(db, service, tagged):
+    conn = db.connect()
+    with conn.transaction():
+        for mark in (MARK, OTHER):
+            signal(conn, mark, mark)
+            for end in ENDS:
+                keys = dict.fromkeys(("unique_key", "ordering_key", "concurrency_key", "fair_key"), mark + end)
+                job = NewJob(
+                    "erased.order", {"mark": mark, "end": end}, headers={"to": mark}, tags=[mark], max_attempts=1,
+                    concurrency_limit=1, unique_for=3600, finish_within=7200, **keys,
+                )  # fmt: skip
+                for topic in (mark, "never received"):
+                    send_or_start(conn, job, topic, mark)
+    running = service(handlers="tests.support.erased_handlers", processes=1, keep_payload=True)
+    db.wait_for(_STATES, [20, 2, 4, 28], 60)
+    running.stop()
+    assert marked(db) >= {
+        "job", "dead_letter", "history", "failed_job", "result", "run_log", "step", "past_step", "gated", "signal",
+        "message", "stream_part", "stream_event", "unique_hold",
+    }  # fmt: skip
+    for table in () if tagged else ("job", "history"):
+        db.execute(f"update supervisor.{table} set tags = null where kind <> 'erased.order'")
+    others = db.rows("select * from supervisor.jobs j where strpos(j::text, %s) > 0 order by id", [OTHER])
+
+    assert delete_jobs(conn, tags=MARK) == (14, 0)
+    assert db.rows("select kind from supervisor.jobs where %s = any (tags)", [MARK]) == [("erased.undo",)] * 2
+    assert delete_jobs(conn, tags=MARK) == (2, 0)
+    assert remove_signal(conn, MARK)
+
+    assert marked(db) == set()
+    assert db.rows("select * from supervisor.jobs order by id") == others
