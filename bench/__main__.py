@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from bench import (
+    aged,
     backlog,
     blocked,
     check,
@@ -48,6 +49,7 @@ BENCHES: dict[str, Bench] = {
     "backlog": backlog,
     "history": history,
     "tags": tags,
+    "aged": aged,
     "check": check,
     "lanes": lanes,
     "blocked": blocked,

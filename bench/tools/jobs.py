@@ -88,6 +88,12 @@ async def one_step(job: Job, n: int, account: int, note: str) -> None:
     await job.step("step", step, n, 0)
 
 
+@handler("bench.gather")
+async def gather(job: Job, members: int) -> None:
+    """Start jobs that do nothing, and wait for them."""
+    await job.gather("all", [noop.new_job(n, "") for n in range(members)])
+
+
 @handler("bench.wait")
 async def wait(job: Job, n: int) -> None:
     """Wait for a signal that never comes."""

@@ -7,6 +7,7 @@ import sys
 import time
 from pathlib import Path
 
+from bench.tools.ageing import YEAR
 from tests.chaos.run import run
 
 
@@ -17,6 +18,9 @@ def main() -> int:
     words.add_argument("--per-s", type=float, default=100.0, help="jobs enqueued per second")
     words.add_argument("--pause-s", type=float, default=1.0, help="mean pause between faults")
     words.add_argument("--only", default="", help="comma separated names of faults")
+    words.add_argument(
+        "--aged", type=float, metavar="SHARE", help="begin with this share of a year's jobs; at most 0.2"
+    )
     words.add_argument("--pg", default="18")
     words.add_argument("--logs", type=Path, help="where the services' logs go if the verdict is not clean")
     words.add_argument("--json", action="store_true")
@@ -32,6 +36,7 @@ def main() -> int:
         version=asked.pg,
         pause_s=asked.pause_s,
         logs=asked.logs,
+        aged=YEAR.scaled(asked.aged) if asked.aged else None,
     )
     if asked.json:
         print(json.dumps(report.as_json(), default=str))

@@ -5,7 +5,9 @@ import sys
 import time
 from pathlib import Path
 
+from bench.tools.ageing import Size
 from tests.chaos import calm, faults
+from tests.chaos.aged import take_out
 from tests.chaos.checker import check
 from tests.chaos.load import Enqueuer, recent_jobs
 from tests.chaos.programs import Programs
@@ -30,6 +32,7 @@ def run(
     logs: Path | None = None,
     least_kinds: int = 0,
     least_jobs: int = 0,
+    aged: Size | None = None,
 ) -> Report:
     """Run chaos for *seconds*, wait for calm, and judge; the services' logs go to *logs* if the verdict is bad.
 
@@ -41,7 +44,7 @@ def run(
     servers = Servers()
     world = None
     try:
-        world = World(servers.get(version), nodes=2, processes=2, concurrency=4, lease_s=3.0)
+        world = World(servers.get(version), nodes=2, processes=2, concurrency=4, lease_s=3.0, aged=aged)
         missing = faults.missing(world)
         for fault, why in missing.items():
             print(f"chaos: without {fault}: {why}", file=sys.stderr, flush=True)
@@ -75,6 +78,8 @@ def run(
         for producer in producers:
             producer.join(20)
         figures, unlawful = programs.finish(world.revive)
+        if aged:
+            take_out(world.db, aged)
         calmed = calm.wait(world.db, world.revive)
         verdict = check(world.db)
         verdict.left_running, verdict.robbed = world.left_running, world.robbed

@@ -14,6 +14,7 @@ from typing import Any
 
 import psycopg
 
+from bench.tools.ageing import KEEP, Size, age
 from tests.chaos import keys, load
 from tests.chaos.disk import Disk
 from tests.chaos.imported import AT_IMPORT
@@ -44,7 +45,9 @@ class Node:
 class World:
     """Server, nodes and the record of what was done to them."""
 
-    def __init__(self, server: Server, *, nodes: int, processes: int, concurrency: int, lease_s: float) -> None:
+    def __init__(
+        self, server: Server, *, nodes: int, processes: int, concurrency: int, lease_s: float, aged: Size | None = None
+    ) -> None:
         self.server = server
         self.lease_s = lease_s
         self.db = Database.create(server)
@@ -56,6 +59,10 @@ class World:
             self.no_disk = str(error)
         else:
             self.disk.hold(self.db)
+        if aged:
+            with self.db.connect() as conn:
+                age(conn, aged)
+                conn.execute("vacuum analyze")
         self.db.execute(load.SCHEMA)
         self.db.execute(keys.SCHEMA)
         self.nodes: list[Node] = []
@@ -87,6 +94,7 @@ class World:
                 "name": f"node{number}",
                 "run_dir": tempfile.mkdtemp(prefix="chaos-run-", dir="/tmp"),
                 "database_url": proxy.conninfo,
+                **(KEEP if aged else {}),
             }
             self.nodes.append(Node(f"node{number}", self._service(settings), proxy, settings))
         for node in self.nodes:

@@ -2,6 +2,7 @@
 
 from supervisor import enqueue, forecast
 from supervisor.db.statements import statement
+from tests.db.budgets.meter import read_so_far
 from tests.support.database import Database
 from tests.support.roles import Roles
 
@@ -17,8 +18,10 @@ def test_a_reader_gets_it_and_only_the_end_of_the_history_is_read(db: Database, 
     [row] = conn.execute(statement("recent_runs", "supervisor"), {"pages": 10}).fetchall()
     assert row[:3] == ("default", 0, "k")
     assert 0 < row[3] < 5000
-    plan = conn.execute(b"explain " + statement("recent_runs", "supervisor"), {"pages": 10}).fetchall()
-    assert "Tid Range Scan" in str(plan)
+    with conn.transaction():
+        before = read_so_far(conn)
+        conn.execute(statement("recent_runs", "supervisor"), {"pages": 10})
+        assert 10 <= sum(buffers for _, buffers in read_so_far(conn, before).values()) < 20
     job = enqueue(conn, "k")
     assert forecast(roles.connect("reader"), job).unknown == "no service is running"
 

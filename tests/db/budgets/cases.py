@@ -1,0 +1,234 @@
+"""How each statement and function is called for its budget.
+
+To add a statement, name it in PLAIN if DEFAULTS has its parameters, or add `case("its_name", parameter=...)`.
+To add a function, let a case reach it. $running and the like are the jobs of cast.py.
+"""
+
+import json
+from typing import NamedTuple
+
+from supervisor.db.schema.constants import PRUNED
+
+
+class Case(NamedTuple):
+    texts: tuple
+    parameters: dict
+    grows: frozenset
+
+    def __str__(self):
+        return "; ".join(self.texts) + "".join(f" {name}={value}" for name, value in self.parameters.items())
+
+
+def case(*texts, grows="", **parameters):
+    """Names of statements, or SQL, for one transaction. *grows*: the measures that may grow; say why beside it."""
+    return Case(texts, parameters, frozenset(grows.split()))
+
+
+def each(names, **parameters):
+    return [case(name, **parameters) for name in names.split()]
+
+
+ROWS, DAYS, ALL = "rows buffers", "days buffers", "rows buffers days locks"
+UNTIL_ANALYZED = "until-analyzed"
+"""For a plain statement, which cannot pin its plan: it may read a table until autovacuum has analyzed that."""
+
+# fmt: off
+DEFAULTS = {
+    "id": "$running", "ids": "{$running}", "session": "$session", "sessions": "{$session}", "claims": "{1}",
+    "queue": "default", "queues": "{default}", "priority": 0, "priorities": "{0}", "kind": "k", "kinds": "{k}",
+    "mark_at": "{epoch}", "mark_id": "{0}", "name": "daily", "names": "{step}", "number": 1, "numbers": "{1}",
+    "places": "{5}", "topic": "topic", "value": "1", "vals": "{1}", "took": "{1}", "members": "{$member}",
+    "origins": '{"1 - - "}', "relay": 1, "parts": "{$part}", "tokens": "{1}", "parent": 1, "pid": 1, "keep": 2,
+    "after": 0, "cron": "0 1 * * *", "tz": "UTC", "missed": 1, "whole": True, "waiting": True, "lookback_s": 0,
+    **dict.fromkeys(("limit", "most", "some", "chars", "window", "hands", "slots", "rows", "reach", "minutes"), 5),
+    **dict.fromkeys(("lease_s", "ttl_s", "for_s", "late_s", "base_s", "cap_s", "limit_s", "delay_s", "seconds"), 60),
+    **dict.fromkeys(("keep_s", "keep_sent_s", "keep_inbox_s", "keep_parked_s"), 366 * 86_400),
+    **dict.fromkeys(("by", "host", "version", "waiter", "worker", "broker", "answer"), "test"),
+    **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
+                     "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
+    **dict.fromkeys(("tids", "backlog", "since", "at", "kill_s", "upto", "among", "service", "text"), None),
+}
+
+PLAIN = """
+    add_lanes ask_stack await_claims cancels_of claimed_ids close_need close_session debezium_state discover
+    doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_presence doctor_queues
+    drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
+    job_logs journal_of keys_of_services kind_declared kinds_declared lanes leased_of look_at_leases low_water
+    low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
+    outbox_parked outbox_pending outbox_relays outbox_state parent_gone parents pause_queue pause_schedule
+    queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
+    run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
+    work workers add_schedule call_back tidy_outbox gates compact_partition figure
+    lane_depths waiting_depths later_at_gates dead_depths
+"""
+OF_ONE_JOB = """
+    show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
+"""
+OPTIONS = [
+    "delay => '1 hour'", "after => '{$running}'", "start_within => '1 day'", "finish_within => '1 day'",
+    "unique_key => random()::text", "unique_key => random()::text, unique_for => '1 day'",
+    "unique_key => random()::text, unique_states => '{queued}'", "ordering_key => 'o'", "fair_key => 'f'",
+    "fair_key => 'f', unique_key => random()::text", "fair_key => 'f', delay => '1 hour'", "tags => '{t}'",
+    "concurrency_key => 'c', concurrency_limit => 1, fair_key => 'f'",
+    "rate_key => 'r', rate_limit => 1, rate_period => '1 s'",
+]
+_NEW = "(select id from enqueue('k', ordering_key => random()::text, unique_key => random()::text))"
+_BULK = "jsonb_build_array(jsonb_build_object('kind', 'k', 'unique_key', random()::text) || '%s')"
+OF_APPLICATIONS = [
+    *(f"select enqueue('k', {options})" for options in OPTIONS),
+    *(f"select enqueue_many({_BULK % options} || {_BULK % options})" for options in (
+        "{}", '{"unique_for": 60}', '{"after": [$running], "start_within": 60, "finish_within": 60}',
+        '{"unique_key": null, "fair_key": "f"}', '{"on_conflict": "replace", "ordering_key": "o"}',
+    )),
+    "select enqueue_many(jsonb_agg(jsonb_build_object('kind', 'k', 'unique_key', random()::text)))"
+    " from generate_series(1, 20)",
+    f"select enqueue_batch({_BULK % '{}'}, '{{\"kind\": \"k\"}}')",
+    "select enqueue('k', unique_key => k, on_conflict => 'replace', after => '{$running}')"
+    " from (select random()::text offset 0) as one (k), generate_series(1, 2)",
+    f"select after_problem(jsonb_build_array(jsonb_build_object('after', array[{_NEW}])))",
+    "select signal(k), signal(k) from (select random()::text offset 0) as one (k)",
+    f"select send({_NEW}, 'topic')",
+    "select send_or_start('k', random()::text, 'topic')",
+    f"select retry_job(array(select id from cancel_job(array[{_NEW}])))",
+    f"select reschedule_job(array[{_NEW}])",
+    "select publish('topic', '{}', 'key')",
+    "select publish_many('[{\"topic\": \"topic\"}]')",
+    "select first_seen('consumer', random()::text)",
+    "select add_schedule(k, 'k', '0 0 * * *'), run_schedule(k) from (select random()::text offset 0) as one (k)"
+    " where add_schedule(k, 'k', '0 1 * * *') is not null",
+]
+"""What an application may call thousands of times in one transaction."""
+
+_GATES = ("select pass_gates('epoch', 100)",) * 3
+_SETTLE = {"reasons": "{mail}", "errors": "{Error}", "delays_s": "{1}", "bases_s": "{1}", "caps_s": "{1}"}
+_STEP = {"states": "{done}", "failures": "{0}", "ran_s": "{1}", "seens": "{6}"}
+_STREAM = "select write_streams($session, $running, 1, '{%s}', '{1}', '{s}', '{charge}', '{1}', '{0}', '{1}', '{1}')"
+_ACK = "select finish_job($session, $running, 1, 1, 2)"
+_KEEP = json.dumps({status: {"*": 366 * 86_400, "kind:saga": 0} for status in ("done", "dead", "cancelled")})
+_STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
+
+CASES = [
+    *each(PLAIN),
+    *each("doctor_parents open_schedules recent_dead tally_lines", grows=UNTIL_ANALYZED),
+    *(case(text) for text in OF_APPLICATIONS),
+
+    # One job, in each table.
+    *(one for job in ("$waiting", "$dead", "$done", "$old") for one in each(OF_ONE_JOB, id=job, ids=f"{{{job}}}")),
+    *each("show_job try_send", id="$unknown", grows=DAYS),  # only all days can tell that there is no such job
+    *(case("job_steps", id=job, grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
+    *(case("job_gate", id=job, grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
+    *each("jobs_before claim_one", id="$plain"),
+    *each("dead_kinds retried retry_job gathered", ids="{$dead}"),
+    case("overtaken", ids="{$done,$running}", claims="{1,1}", gone="{t,t}"),
+    case("read_streams", ids="{$running,$done}", streams="{s,s}", afters="{0,0}"),
+    case("store_stack", claims=1),
+
+    # Runs and their ends.
+    case("work", queues="{limited}"),
+    case("delete from gated where job_id = $gated", "select enqueue('k', ordering_key => 'o')", "work"),
+    case("work", foreign="{k}"),
+    case("work", backlog=1, since=0, limit=1),
+    case("finish_job", *_GATES, claims=1, took=1),
+    case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
+    *(case("note_spent", "settle", *_GATES, events=f"{{{event}}}", spent="{5}", **_SETTLE)
+      for event in ("failed", "released", "crashed", "unavailable", "held", "expired")),
+    case("close_need", "settle", *_GATES, "need_seen", "open_need", *_GATES, name="mail", names="{mail}",
+         events="{unavailable}", whats="{run}", sites="{s}", jobs="{$member}", ages_s="{0}", **_SETTLE),
+    case("say_progress", shares="{0.5}", notes="{half}"),
+    case("store_logs", attempts="{1}", logged="{1}", lines="{[]}", calls="{1}", member_calls="{1}"),
+    case("put_back", known="{other}", due_s=0),
+    case("open_session", session=2),
+    case("move_session", old="$session", new=2),
+    *each("renew say_doing", ids="{$session}", doing='{"{}"}'),
+    case("reap", "sweep_lanes", at="now", gone="{$session}", lo_at="{epoch}", lo_id="{0}", hi_at="{now}",
+         hi_id="{0}", fronts="{now}"),
+    case("update job set start_by = now() where id = $queued", "select expire_jobs('{$queued}')"),
+    case("update job set finish_by = now() where id = $waiting", "select end_overdue('{$waiting}')"),
+
+    # Steps.
+    case("store_steps", kinds="{step}", **_STEP),
+    case("await_steps", "select journal_of($running)", claims=1, kinds="{signal}", signals="{sent}"),
+    case("try_send", "await_steps", _ACK, *_GATES, claims=1, kinds="{message}", names="{topic}"),
+    case("try_send", "store_steps", kinds="{message}", names="{topic}", **_STEP),
+    case("select await_steps($session, $running, 1, '{w}', '{1}', '{5}', '{sleep}', '{}', '{}', '{}', '{9}')",
+         "settle", events="{waiting}", **_SETTLE),
+    case("signal", "pass_gates", "remove_signal", name="go", since=0),
+    case("try_send", *_GATES, id="$receiving"),
+    case("try_send_or_start", job='{"kind": "k", "unique_key": "u"}'),
+    case("hand_on_messages", ended="$dead", to="$queued"),
+    case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
+    case("select finish_job($session, $member, 1, 1, 1)", *_GATES, "gathered_ends", id="$gathering"),
+    case(_STREAM % "chunks", "start_afresh", claims=1),
+    case(*(_STREAM % what for what in ("chunks", "set_aside", "restored", "withdrawn")), _ACK),
+    case("write_streams", claims=1, whats="{chunks}", nths="{1}", streams="{s}", befores="{0}", counts="{1}"),
+    case("select step_undone($dead, $follow_up, 'charge', 1)"),
+    case("catch_up_follow_ups", kinds="{saga}"),
+
+    # Commands.
+    *(case(name, *_GATES, ids=f"{{{job}}}") for name in ("cancel_job", "reschedule_job")
+      for job in ("$queued", "$gated", "$waiting", "$gathering", "$running")),
+    case("cancel_job", "select enqueue('k', unique_key => 'gathering')", ids="{$gathering}"),
+    case("select enqueue('k', unique_key => 'gathering', on_conflict => 'replace')"),
+    case("retry_job_from", ids="{$dead}", step="charge", new_keys=False),
+    case("update step set state = 'begun' where job_id = $dead", "answer_step", id="$dead", step="charge"),
+    case("select release_order('{$dead}')", "select enqueue('k', ordering_key => 'held')", *_GATES),
+    *(case(f"select delete_job('{{{job}}}')") for job in ("$plain", "$done", "$old")),
+    case("select delete_job('{$dead,$gathering,$gated}')", grows=ROWS),  # notes have no index of their keys
+    case("select cancel_jobs(kind => 'saga', after => $done)"),
+    case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),
+    case("select follows_up('{\"supervisor-parent-job\": $gathering}')"),
+    case("set_queue", max_running=5, rate_limit=5, rate_period_s=1, max_per_worker=1),
+    case("unset_queue", queue="limited", what="max_running"),
+    case("running_of", at="epoch", id=0),
+    case("count_queue", queue="limited", limited_at="now"),
+
+    # Lists. The next ids of the history may lie in any day.
+    case("find_jobs", filter='{"status": ["waiting", "dead"]}', after=None),
+    case("find_jobs", filter=f'{{{_STATUSES}, "parent": $gathering}}'),
+    *(case("find_jobs", filter=f"{{{_STATUSES}{more}}}", after=None, grows=DAYS)
+      for more in ("", ', "key": "o"', ', "waits_for": "signal"', ', "need": "mail"')),
+    case("find_jobs", filter=f'{{{_STATUSES}, "tags": ["cast"]}}', grows=ALL),  # it samples 1,000 jobs of each table
+    case("last_id", grows=DAYS),
+    case("failures", kinds=5, within_s=None, numbers="[0-9]+", grows=UNTIL_ANALYZED),
+    case("recent_runs", pages=1),
+    *each("doctor_first_id outbox_sent ended_depths", topic=None, grows=ALL),  # for people, on a connection of its own
+    *each("key_usage unreceived_messages", grows=ALL),  # an operator asks to search all that is stored
+    *each("schedules schedule_counts", prefix=None, grows=ROWS),  # they are about all schedules
+    case("unfilled_schedules", after="", name=None, grows=ROWS),  # the same
+
+    # Supervisors.
+    case("parent_beat", id=1, state="running"),
+    case("publish_mark", mark_at="now", mark_id=0, lower=False),
+    case("declare_kinds", kinds='{"k": {"queue": "q", "unique_key": "k"}}'),
+    case("declare_schedules", entries="[]", grows=ROWS),  # it compares all schedules with the declared ones
+    case("plan_schedules", "fire_schedules", plans='[{"name": "daily", "revision": 1, "next_at": "2020-01-01"}]',
+         due='[{"name": "daily", "revision": 1, "at": "2020-01-01", "ticks": ["2020-01-01"], "skipped": 0}]'),
+    case("store_schedule_keys", made='[{"name": "daily", "revision": 1, "filled": {}}]', grows=ROWS),  # planned for 100
+    *(case("prune", chores=f"{{{chore}}}", keep=_KEEP) for chore in PRUNED if chore != "dead"),
+    *each("prune set_dead_aside", chores="{dead}", keep=_KEEP, grows="buffers"),  # a descent for each queue and kind
+    case("signal", "set_note_aside", name="go", since=0),
+    *each("figure_or_turn share_figure", every_s=1, good_s=1),
+    case("make_partitions", days_ahead=1),
+    case("doctor_history", days=2),
+    case("add_tally", minutes="{0}", events="{done}", counts="{1}"),
+    case("add_run_stats", rows="[]"),
+    *each("run_sums run_lines", period_s=60, first=0, points=5, bar_s=60),
+    case("note_rebuild", index_name="i", outcome="done", wait_s=1, before_bytes=1, after_bytes=1, reason=None),
+
+    # Events.
+    case("lead_parts", state="leading"),
+    case("read_outbox", pos="{0}", each=5, open="{}", since="1", most_late=5),
+    case("confirm_events", ids="{$event}", keep=True, keep_payload=True),
+    case("refuse_events", "replay_events", ids="{$event}", errors="{no}", max_attempts=1),
+    case("raise_low", lows="{1}"),
+    case("select receive('consumer', '{1}', '[{\"kind\": \"k\"}]')"),
+    case("select park_received('consumer', 'topic', '1', 'no', '', '{}')"),
+]
+
+UNMEASURED = {
+    "they rewrite whole tables, a range of pages at a time": "store_pages rows_with_keys values_at replace_values",
+    "their parameters have no names; cases call their functions": "receive park_received",
+    "they need Debezium": "use_debezium use_relay begin_handover debezium_beat log_event log_problem part_waits",
+}
+"""Statements and functions that no case reaches, by the reason."""
+# fmt: on
