@@ -124,7 +124,10 @@ class _RetryForm(CommandForm):
         if answer.done and self._new_keys:
             say("the repeated steps get new keys, so providers do their work again")
         elif answer.done and self._repeats:
-            say("the repeated steps keep their keys, so providers may skip them; --new-keys gives them new ones")
+            say(
+                "the repeated steps keep their keys, so providers may skip them, also a charge that was refunded; "
+                "--new-keys gives them new ones. A repeated gather adds new jobs, which have new keys"
+            )
 
 
 class _CancelForm(CommandForm):

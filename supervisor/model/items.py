@@ -31,6 +31,15 @@ def check_item(item: object) -> int | str:
     return plain
 
 
+def wholes_of(item: int | str) -> list[tuple[str, ...]]:
+    """The items of which the stored *item* is a part, and itself: for (7, "a"), those are 7 and (7, "a")."""
+    try:
+        parts = json.loads(item) if isinstance(item, str) and item.startswith('["') else [item]
+    except ValueError:  # a text that only begins like a tuple
+        parts = [item]
+    return [tuple(map(str, parts[: end + 1])) for end in range(len(parts))]
+
+
 def _plain(item: object) -> int | str:
     if isinstance(item, Enum):
         return _plain(item.value)

@@ -579,15 +579,19 @@ class Job:
     def now(self, *, item: Item | None = None) -> Any:
         """Return the time at which the job first came here, as a datetime in UTC. Await it in an `async def` handler.
 
-        Right after a step or a wait, this is when the handler got its outcome, and nothing is written. Other readings
-        are stored together, before the next step begins. In a pool, give *item*. In a test, a wait moves this clock.
+        Right after a step or a wait without an item, this is when the handler got its outcome, and nothing is written.
+        Other readings are stored together, before the next step begins.
+        In a pool, or in a loop whose order may change, give *item*.
+        In a test, a wait moves this clock.
         """
         return self._steps().now(item)
 
     def uuid(self, *, item: Item | None = None) -> UUID:
-        """Return a new UUID, and the same one in each later run. Do not await it. In a pool, give *item*.
+        """Return a new UUID, and the same one in each later run. Do not await it.
+        In a pool, or in a loop whose order may change, give *item*.
 
         It is computed from the job's id and time of creation, so it is no secret. Make a token inside a step.
+        It stays the same after an undo, so it is no idempotency key either: `step_key` is.
         """
         return self._steps().uuid(item)
 

@@ -80,3 +80,16 @@ def test_values_of_an_item_or_inside_a_step_depend_on_no_order(stage):
 
     stage.play(order).done()
     assert len(seen) == 4
+
+
+def test_the_time_after_a_loop_does_not_depend_on_the_order_of_its_items(stage):
+    seen = set()
+
+    def order(job: Job):
+        for item in turned(job, "ab", "ba"):
+            job.step("charge", int, item=item)
+        seen.add(job.now())
+        job.sleep("rest", DAY)
+
+    stage.play(order, replay="strict").done()
+    assert len(seen) == 1

@@ -219,3 +219,22 @@ def test_changed_code_does_not_try_a_step_that_the_job_has_given_up(stage):
     stage.start(order).conn.execute("update supervisor.step set origin = regexp_replace(origin, '[^ ]+ $', 'other ')")
     assert "had given up" in stage.signal("told").error("step")
     assert stage.effects == ["ship failed", "refund"]
+
+
+@pytest.mark.parametrize(
+    ("undone", "again"), [(0, ["charge 7", "line 7 a", "line 7 b", "sum 7"]), (1, ["line 7 a", "sum 7"])]
+)
+def test_an_item_and_its_parts_follow_from_each_other(stage, undone, again):
+    def undo(job: Job, ended: Ended):
+        job.undo(ended.steps[undone], stage.effects.clear)
+
+    def orders(job: Job):
+        for order in (7, 70):
+            job.step("charge", stage.do, "charge", order, item=order)
+            for line in "ab":
+                job.step("line", stage.do, "line", order, line, item=(order, line))
+            job.step("sum", stage.do, "sum", order, item=order)
+        if job.token == 1:
+            raise Cancel("no")
+
+    assert stage.play(orders, when_dead=declared(undo), replay="strict").retry().done() == again

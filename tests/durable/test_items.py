@@ -196,3 +196,33 @@ def test_programs_of_0_2_may_change_what_tells_their_calls_apart(stage, monkeypa
         await job.sleep("rest", DAY)
 
     assert (stage.play(order).status, len(stage.effects)) == (status, 2)
+
+
+@pytest.mark.parametrize("way", ["strict loop", "strict spawned"])
+@pytest.mark.parametrize("begun", ["all", "one"])
+def test_orders_that_share_an_item_do_not_get_each_others_values(stage, way, begun):
+    async def orders(job: Job):
+        found = {}
+
+        async def one(order):
+            found[order] = await job.step("reserve", stage.do, order, item="article")
+
+        await for_each(job, way, one, list(turned(job, "abc" if begun == "all" else "a", "cba")))
+        if job.token == 1:
+            raise OSError("once more")
+        return found
+
+    stage.play(orders, replay="strict")
+    if (way, begun) == ("strict loop", "one"):
+        assert "Give each its own item" in stage.error("step")
+    else:
+        assert (stage.result, sorted(stage.effects)) == ({one: one for one in "abc"}, list("abc"))
+
+
+@pytest.mark.parametrize("item", [None, 7])
+def test_a_key_that_is_taken_for_a_step_of_another_branch_is_refused(stage, item):
+    async def order(job: Job):
+        await job.spawn("pay", job.step, "charge", stage.do, job.step_key("charge", item=item), item=7)
+
+    assert "in the step's function" in stage.play(order, replay="strict").error("step")
+    assert stage.effects == []

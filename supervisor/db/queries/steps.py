@@ -32,7 +32,7 @@ class Identity(TypedDict, total=False):
     Attributes:
         key: Its `step_key`.
         item, use: What it is for, and which use of its name for that item it is.
-        item_number: What the database knows the item by.
+        item_path: What the database knows the item by.
         at: When the handler got its outcome, in seconds since 1970.
         due: In a test, the time to which the end of its wait moves the clock.
         retried: Its time limit had passed, and has begun anew.
@@ -44,7 +44,7 @@ class Identity(TypedDict, total=False):
     key: str
     item: int | str
     use: int
-    item_number: int
+    item_path: str
     at: float
     due: float
     retried: bool
@@ -173,8 +173,8 @@ def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, str]:
     else:
         both = [_sealed(one.origin, one.identity) for one in steps]
     origins, identities = zip(*both, strict=True) if both else ((), ())
-    items = [None if one.identity is None else one.identity.get("item_number") for one in steps]
-    return {"origins": array(origins), "identities": array(identities), "items": numbers(items) if any(items) else "{}"}
+    items = [None if one.identity is None else one.identity.get("item_path") for one in steps]
+    return {"origins": array(origins), "identities": array(identities), "items": _rare(items)}
 
 
 def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:

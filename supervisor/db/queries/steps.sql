@@ -6,7 +6,7 @@ select * from {schema}.store_steps(
     %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[],
     %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[],
     %(origins)s::text[], %(seens)s::integer[], %(agains)s::text[], %(pauses_s)s::float8[],
-    %(identities)s::text[], %(items)s::integer[])
+    %(identities)s::text[], %(items)s::text[])
 
 
 -- journal_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
@@ -20,7 +20,7 @@ select name, number, place, kind, state, value, failures, origin, seen, again, t
 select ends, value, ago_s, left_s from {schema}.await_steps(
     %(session)s, %(id)s, %(claims)s, %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
     %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[],
-    %(identities)s::text[], %(items)s::integer[])
+    %(identities)s::text[], %(items)s::text[])
  order by nth
 
 

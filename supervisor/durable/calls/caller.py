@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.tree import Branch, here, running
+from supervisor.durable.branches.tree import Branch, here, running, upwards
 from supervisor.durable.calls.missing_await import Unawaited
 from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
@@ -186,11 +186,20 @@ class StepCaller:
     ) -> Call:
         branch.becomes_durable()
         key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
+        if key is None and function is not None and self._keys.were_taken:
+            self._check_keys_above(branch, name, item)
         call = Call(branch, name, kind)
         call.item, call.use = item, self._count(call.family, item)
         if args or function is not None:
             call.digest, call.key = self._digest(args, function, key), key
         return call
+
+    def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
+        """Refuse a step for which a parent has taken a key. Only an item makes that the key of this step."""
+        taken = [one.keys for one in upwards(branch.parent) if one.keys]
+        is_own = item is not None and any(f"{name}\0{item}" in keys for keys in taken)
+        if not is_own and any(one.partition("\0")[0] == name for keys in taken for one in list(keys)):
+            self.refuse(name, "another branch has taken a key for it: call `job.step_key()` in the step's function")
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of_data(self.run.job.id, args, key)

@@ -46,8 +46,9 @@ class Chance(StepCaller):
         alone = self._tree.alone and not self._tree.has_branched
         if step is None or step.kind == "branch" or call.item is not None or not alone:
             return None
-        journal, at = conductor.journal, (step.identity or {}).get("at")
-        if at is None or journal.entry_of(call) is not None:
+        journal, known = conductor.journal, step.identity or {}
+        # In another run, another item may be the latest.
+        if (at := known.get("at")) is None or "item" in known or journal.entry_of(call) is not None:
             return None
         return at if (step.seen or 0) <= journal.read_upto or journal.now() - at < _RIGHT_AFTER_S else None
 

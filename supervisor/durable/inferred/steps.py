@@ -61,6 +61,9 @@ class InferredSteps(WorkerSteps):
             call.digest = digest_of_item(self.run.job.id, self._tree.package)
         return call
 
+    def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
+        """Released programs may hand a key to a task."""
+
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of(self.run.job.id, args, function, key)
 

@@ -15,8 +15,10 @@ Elsewhere: origins (origin.py); steps that release 0.2.0 has stored (numbered.py
 from __future__ import annotations
 
 import heapq
+import re
 import time
 from collections.abc import Iterator, Sequence
+from itertools import product
 
 from supervisor import compatibility
 from supervisor.db.queries.steps import Identity, StoredStep, step_of
@@ -29,8 +31,10 @@ from supervisor.durable.journal.origin import (
     Origin,
     are_other_places,
     are_same_jobs,
+    is_blank,
     places_in,
 )
+from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob
 
 
@@ -39,10 +43,15 @@ def item_text(item: int | str | None) -> str | None:
     return None if item is None else str(item)
 
 
+def _marks(branch: str) -> str:
+    """What the name of a branch says about the items that it and its parents were started for."""
+    return "".join(re.findall(r"~\w+", branch))
+
+
 class Entry:
     """A stored step that has an origin."""
 
-    __slots__ = ("item", "name", "open", "origin", "passed", "step")
+    __slots__ = ("item", "name", "open", "origin", "passed", "step", "use")
 
     def __init__(self, step: StoredStep, origin: Origin) -> None:
         self.step = step
@@ -50,6 +59,7 @@ class Entry:
         """The family of the calls that may take it (`Tree.family_of`)."""
         self.origin = origin
         self.item = item_text(None if step.identity is None else step.identity.get("item"))
+        self.use = (step.identity or {}).get("use", 0)
         self.open = True
         """Whether no call has taken it."""
         self.passed = False
@@ -95,9 +105,15 @@ class Journal:
             Entry(step, Origin.read(step.origin or "")) for step in steps if step.origin not in (None, FORGOTTEN)
         ]
         self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
-        self._by_item = self._index_items()
+        self._index_items()
+        self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
         known = [step.identity for step in steps if step.identity]
-        self._item_numbers = {str(one["item"]): one["item_number"] for one in known if "item" in one}
+        self._item_numbers = {
+            whole: number
+            for one in known
+            if "item" in one
+            for whole, number in zip(wholes_of(one["item"]), one["item_path"].split("."), strict=False)
+        }
         self._in_clear = any(one.step.identity is None for one in self._entries)
         self._time = max((one.get("at", 0.0) for one in known), default=0.0)
         self.read_upto = self.count
@@ -122,8 +138,19 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
+        taken = (
+            None if call.item is None else self._with_other_arguments.get((call.family, str(call.item), call.digest))
+        )
+        if taken is not None and (entry is None or entry.origin.digest != call.digest):
+            raise Unsure(
+                taken,
+                "its item has several steps of this name, and they now come in another order. Give each its own item, "
+                "such as `item=(order, article)`",
+            )
         if entry is not None and entry.item is not None and call.item is not None:
-            return entry.open and self._take_item(call, entry)
+            if not call.waits and call.digest.partition(".")[0] != entry.origin.digest.partition(".")[0]:
+                self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
+            return self._take_item(call, entry)
         if self._numbered is not None and entry is None and self._numbered.count(call):
             # Runs of one agent side by side could get each other's conversations.
             numbered = self._numbered.claim(call, as_then=self.begun_by_0_2 and not call.in_series)
@@ -135,17 +162,36 @@ class Journal:
 
     def entry_of(self, call: Call) -> Entry | None:
         """The stored step with the name and the item of *call*. Where either has no item, branch and turn count."""
-        if call.item is not None and (entry := self._by_item.get((call.family, str(call.item), call.use))):
+        if call.item is not None and (entry := self._entry_of_item(call)):
             return entry
         entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
         return entry if entry is None or entry.item is None or call.item is None else None
 
-    def _index_items(self) -> dict[tuple[str, str, int], Entry]:
-        return {
-            (one.name, one.item, one.step.identity["use"]): one
-            for one in self._entries
-            if one.item is not None and one.step.identity
-        }
+    def _entry_of_item(self, call: Call) -> Entry | None:
+        """Of several uses of a name and an item, that with the same arguments, or in the branch for the same item."""
+        marks, item = _marks(call.lineage.name), str(call.item)
+        for alike in ((call.digest, marks), (None, marks or "none"), (call.digest, None), (None, None)):
+            entries = self._by_item.get((call.family, item, *alike), [])
+            while entries and not entries[-1].open:
+                entries.pop()
+            if not entries:
+                continue
+            entry = entries[-1]
+            if alike[1] is None and (alike[0] is None or is_blank(call.digest)):
+                branch = entry.origin.branch
+                if entry.use > call.use or (_marks(branch) not in ("", marks) and self._tree.holder(branch)):
+                    return None  # its own call is still to come
+            return entry
+        return None
+
+    def _index_items(self) -> None:
+        self._by_item: dict[tuple[str | None, ...], list[Entry]] = {}
+        self._item_uses = {(one.name, one.item, one.use) for one in self._entries if one.item is not None}
+        for one in reversed(self._entries):
+            for alike in (
+                () if one.item is None else product((one.origin.digest, None), (_marks(one.origin.branch), None))
+            ):
+                self._by_item.setdefault((one.name, one.item, *alike), []).append(one)
 
     def _take_item(self, call: Call, entry: Entry) -> bool:
         return self._take(call, entry)
@@ -180,7 +226,7 @@ class Journal:
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
-        self._by_item = self._index_items()
+        self._index_items()
         if self._numbered is not None:
             self._numbered.rename(renames)
 
@@ -235,8 +281,11 @@ class Journal:
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
         identity: Identity = {"in_clear": True} if self._in_clear else {}
         if call.item is not None:
-            item_number = self._item_numbers.setdefault(str(call.item), self.count)
-            identity |= {"item": call.item, "use": call.use, "item_number": item_number}
+            while (call.family, str(call.item), call.use) in self._item_uses:
+                call.use += 1
+            self._item_uses.add((call.family, str(call.item), call.use))
+            path = "".join(f"{self._item_numbers.setdefault(one, str(self.count))}." for one in wholes_of(call.item))
+            identity |= {"item": call.item, "use": call.use, "item_path": path}
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, identity=identity)
@@ -269,8 +318,8 @@ class Journal:
 
     def lacks_steps_of(self, item: int | str) -> bool:
         """Whether this run is still to ask for a step of *item*."""
-        text = str(item)
-        return text in self._item_numbers and any(one.item == text and one.had_effect for one in self.to_come())
+        text, is_known = str(item), wholes_of(item)[-1] in self._item_numbers
+        return is_known and any(one.item == text and one.had_effect for one in self.to_come())
 
     def pass_over(self) -> None:
         """Wait no longer for `wanted`. A call may still take it."""

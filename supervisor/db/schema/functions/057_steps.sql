@@ -57,7 +57,7 @@ $fn$;
 create or replace function {schema}.store_steps(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
     p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
-    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[], p_identities text[], p_items integer[]
+    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[], p_identities text[], p_items text[]
 ) returns setof integer
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -191,7 +191,7 @@ $fn$;
 --          position 0 says that the run holds its job. The call may be repeated.
 create or replace function {schema}.await_steps(
     p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
-    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[], p_identities text[], p_items integer[]
+    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[], p_identities text[], p_items text[]
 ) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column

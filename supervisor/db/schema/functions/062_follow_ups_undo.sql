@@ -16,11 +16,12 @@ $fn$;
 -- A step follows if it began after its branch had learnt of the undone one. A branch learns of it by getting its outcome,
 -- by the end of a branch that it has started, or from its parent, before its first step. But the end of one task tells
 -- nothing to other tasks of the same function: they are for other items.
--- Items    If both steps name their items, these decide instead. Without them, the workers of a pool may take each
+-- Items    If both steps name their items, these decide instead: they must be the same, or one a part of the other.
+--          Without them, the workers of a pool may take each
 --          other's items next time, so their later turns all follow.
 -- Gathers  never follow: their new jobs would have new keys, and repeat what nobody has undone.
 -- Params   p_branch, p_item, p_name: of the undone step. p_seen: when the handler had its outcome.
-create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item integer, p_seen integer) returns integer[]
+create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item text, p_seen integer) returns integer[]
 language plpgsql stable as $fn$
 declare
     c_ordinals constant text := '(~[^/#]*)?#[0-9]+';
@@ -32,17 +33,18 @@ declare
     v_follows  boolean;
     r          record;
 begin
-    if not exists (select from {schema}.step s where s.job_id = p_id and s.place > p_seen and (s.item <> p_item) is not true) then
+    if not exists (select from {schema}.step s where s.job_id = p_id and s.place > p_seen
+                      and (s.item ^@ p_item or p_item ^@ s.item) is not false) then
         return v_places;
     end if;
     for r in
         select x.*, regexp_replace(x.branch, c_ordinals, '', 'g') = regexp_replace(p_branch, c_ordinals, '', 'g') as alike
           from (select s.place, s.name, s.kind, s.item, s.origin, b.branch, min(s.place) over (partition by b.branch) as first
                   from {schema}.step s cross join lateral {schema}.branch_of(s.origin) as b (branch) where s.job_id = p_id) x
-         where x.place > p_seen and x.kind <> 'jobs' and (x.item <> p_item) is not true
+         where x.place > p_seen and x.kind <> 'jobs' and (x.item ^@ p_item or p_item ^@ x.item) is not false
          order by x.place
     loop
-        v_follows := (r.item = p_item or v_knows ? r.branch
+        v_follows := (num_nonnulls(r.item, p_item) = 2 or v_knows ? r.branch
                       or r.alike and coalesce(r.item, p_item) is null and r.name = any (v_names) and r.origin not like '1 %') is true;
         v_above := r.branch;
         while not v_follows and v_above <> '' loop

@@ -6,8 +6,9 @@ alter table {schema}.step
     -- Its key and its item (`Identity` in db/queries/steps.py), encrypted as its value is. null: an earlier release has
     -- stored the step.
     add column identity json,
-    -- A number that the steps of one item share. null: the step names no item.
-    add column item integer;
+    -- Stands for its item: a number and a dot for each part of it. So that of (7, 'a') begins with that of 7. null: the step
+    -- names no item.
+    add column item text collate "C";
 
 -- Steps that no longer count, because they were undone or are to be repeated. They stay as long as the job's steps do.
 -- They are not in `step`, where workers of earlier releases would take them for finished ones.
