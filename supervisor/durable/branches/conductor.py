@@ -35,7 +35,7 @@ from supervisor.durable.branches.replay import CatchUp
 from supervisor.durable.branches.rest import Rest
 from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
-from supervisor.durable.journal.call import CANCELLED, BranchEnd, Call, Hold, OrderedEvent, Timer, Unsure
+from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
@@ -252,18 +252,6 @@ class Conductor:
         call.cancelled_at = self._clock  # nothing more is stored about it
         await self._turn(call)
 
-    @property
-    def orders(self) -> bool:
-        """Whether the order of events still matters."""
-        return (self.halted is None or not self.unwinding.begun) and not self.tree.over and not self.run.finished
-
-    async def in_turn(self, call: BranchEnd | Hold) -> None:
-        """Return when it is the turn of a branch to end, or to go on."""
-        try:
-            await self.ask(call)
-        finally:
-            call.branch.call = None
-
     async def _turn(self, *calls: Call) -> Call:
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
         for call in calls:
@@ -393,13 +381,8 @@ class Conductor:
         return await (self.progress.act() if self.journal.wanted is None else self.replay.act())
 
     async def _repeat(self, first: Call) -> bool:
-        """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
-        call: Call | None = first
-        while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
-            self._check_repeated(call)
-            await self.hand(call)
-            call = self.journal.next_due()
-        return True
+        """Deliver *first*, which an earlier run has seen."""
+        return await self.hand(first)
 
     def _after_the_end(self) -> bool:
         """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
@@ -462,9 +445,6 @@ class Conductor:
         if self.pending.interruptions.land(self.cancel):
             return True
         return (call := self.pending.take_held()) is not None and await self.hand(call)
-
-    def _check_repeated(self, call: Call) -> None:
-        """Raise Unsure if the stored outcome that *call* is about to get may be that of another one."""
 
     # ---- outcomes
 

@@ -80,7 +80,7 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         if ends is None and restarts:
             ends = await _restart(steps)
     elif ends is not None and not is_wait(ends):
-        await _mark(conductor, ends, by_handler=ends is error)
+        await _mark(steps, ends, by_handler=ends is error)
         ends = steps.explained(ends, by_handler=ends is error)
     steps.unawaited.close()
     if ends is None:  # middleware may have steps of its own
@@ -134,8 +134,9 @@ async def _restart(steps: WorkerSteps) -> BaseException:
     return Afresh()
 
 
-async def _mark(conductor: Conductor, error: BaseException, *, by_handler: bool) -> None:
+async def _mark(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -> None:
     """Store what the next attempt tries again, after this one has ended with *error*."""
+    conductor = steps.conductor
     again = [call for call in conductor.unseen if call.stored.state == "failed" and not call.waits]
     for call in again:
         call.step = call.stored._replace(seen=None)
@@ -145,7 +146,7 @@ async def _mark(conductor: Conductor, error: BaseException, *, by_handler: bool)
     for call, mark in marks.items():
         call.step = call.stored._replace(again=mark)
         conductor.notes.add(call)
-    for call in _failed_in_a_row(conductor, [call for call in marks if call.only_asks and call.delivered]):
+    for call in steps.made_anew(list(marks)):
         call.step = call.stored._replace(origin=FORGOTTEN, again=None)
         conductor.notes.add(call)
     try:
@@ -168,7 +169,7 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     marks = {
         call: "retry" if _has_waited(conductor, call) else "next"
         for call in causes
-        if not _acted_on(call, by_parents=call not in raised)
+        if not acted_on(call, by_parents=call not in raised)
         or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
     if raised and not any(call in marks for call in raised):
@@ -200,19 +201,6 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
     return True
 
 
-def _failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
-    """The calls that only ask and have failed just before one of *lasts*, with that one. A retry makes them anew."""
-    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
-    found = []
-    for last in lasts:
-        if (last.lineage, last.nth - 1) in failed and not _acted_on(last, by_parents=True):
-            nth = last.nth
-            while (call := failed.get((last.lineage, nth))) is not None:
-                found.append(call)
-                nth -= 1
-    return found
-
-
 def follows_from(error: BaseException, cause: BaseException | None) -> bool:
     """Whether *cause* has led to *error*."""
     return any(one is cause for one in with_causes(error, _context_or_cause, members=True))
@@ -222,7 +210,7 @@ def _context_or_cause(error: BaseException) -> BaseException | None:
     return error.__cause__ or error.__context__  # also after `from None`
 
 
-def _acted_on(call: Call, *, by_parents: bool) -> bool:
+def acted_on(call: Call, *, by_parents: bool) -> bool:
     """Whether the branch that got the error of *call* has asked for another step since, or else one of its parents."""
     branch, seen = call.branch if call.in_series else call.receiver, call.stored.seen or call.stored.place
     while branch is not None and not call.handled:

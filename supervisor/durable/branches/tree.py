@@ -3,9 +3,6 @@
 A branch is named after its parent, its function and an ordinal: `/charge_one#2/remind#1`. So it has the same name in
 each run, whatever the order in which the branches come to their steps.
 
-The workers of a pool are an exception. They take their items in an order that may differ between runs, so a worker may
-get the item of another one. Then the two exchange their `Lineage`, and each goes on with the stored steps of its item.
-
 Always true: no two branches of a run have the same lineage.
 
 Elsewhere: how branches are noticed (calls/spawn.py, inferred/watch.py); whether one can go on by itself (rest.py).
@@ -25,9 +22,6 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call, Timer
 
 T = TypeVar("T")
-
-STRANGER: Final = "/?"
-"""In the name of a branch that was not started in a way that the patches notice."""
 
 _LONGEST_NAME: Final = 120
 
@@ -137,11 +131,6 @@ class Branch:
         return not self.joins or not self.joins.isdisjoint(joins)
 
     @property
-    def function_names(self) -> tuple[str, ...]:
-        """The names of its function and of those of its parents. The workers of a pool have the same."""
-        return tuple(branch.label for branch in upwards(self))
-
-    @property
     def belongs(self) -> bool:
         """Whether it ends with the run. One that knows nothing of the job may be meant to serve other jobs too."""
         return self.durable or (self.own and (self.knows_job or self.is_awaited))
@@ -196,7 +185,7 @@ class Tree:
         """The threads that wait for the conductor. They rest only once it has their call."""
         self.threads: dict[Future[Any], Call] = {}
         """What the functions of steps have given to pools of threads."""
-        self._spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
+        self.spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
     def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True, ordinal: int = 0) -> Branch:
         """Note that *parent* starts a branch.
@@ -210,7 +199,7 @@ class Tree:
         name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
         if len(name) > _LONGEST_NAME:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
-        lineage = self._spare.pop(name) if name in self._spare else Lineage(name)
+        lineage = self.spare.pop(name) if name in self.spare else Lineage(name)
         branch = self.branch_class(self, parent, lineage, own=own)
         branch.label, branch.ordinal = label, ordinal
         self.others[branch] = None
@@ -223,7 +212,7 @@ class Tree:
         branch.ended = True
         branch.awaits = branch.coroutine = branch.function = branch.work = None
         if branch.durable:
-            self._spare[branch.lineage.name] = branch.lineage
+            self.spare[branch.lineage.name] = branch.lineage
         self.others.pop(branch, None)
         branch.ended_at = self.moves = self.moves + 1
 
@@ -255,16 +244,6 @@ class Tree:
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""
         return next((one for one in (self.root, *list(self.others)) if one.lineage.name == name), None)
-
-    def exchange(self, branch: Branch, name: str) -> None:
-        """Give *branch* the lineage *name*. The branch that has it, had it or would get it takes that of *branch*."""
-        own = branch.lineage
-        if (other := self.holder(name)) is not None:
-            branch.lineage, other.lineage = other.lineage, own
-            return
-        spare = next((key for key, one in list(self._spare.items()) if one.name == name), name)
-        branch.lineage = self._spare.get(spare) or Lineage(name)
-        self._spare[spare] = own
 
 
 @coroutine

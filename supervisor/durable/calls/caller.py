@@ -159,6 +159,10 @@ class StepCaller:
                 call.error = stored_errors.decode(step.value, refuse)
         return call.error
 
+    def made_anew(self, retried: list[Call]) -> list[Call]:
+        """The calls that the next attempt forgets, if it tries those of *retried* again."""
+        return []
+
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """What the run ends with, after *error* has ended it."""
         return error

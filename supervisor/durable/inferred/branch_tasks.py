@@ -20,9 +20,9 @@ from typing import Any, TypeVar
 from supervisor.adapters.operation import drive_async
 from supervisor.durable.branches.tree import follow, running
 from supervisor.durable.inferred.callers import as_completed_of, by_application
+from supervisor.durable.inferred.holds import BranchEnd
 from supervisor.durable.inferred.marks import arguments_of, name_of
 from supervisor.durable.inferred.tree import WatchedBranch, as_handler, outside_of_steps
-from supervisor.durable.journal.call import BranchEnd
 from supervisor.patches import Patch
 
 T = TypeVar("T")

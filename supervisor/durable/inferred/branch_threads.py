@@ -22,8 +22,9 @@ from typing import Any, TypeVar
 
 from supervisor.durable.branches.tree import running
 from supervisor.durable.inferred.callers import by_application, starts_for_library
+from supervisor.durable.inferred.holds import BranchEnd
 from supervisor.durable.inferred.tree import WatchedBranch, as_handler, outside_of_steps
-from supervisor.durable.journal.call import BranchEnd, Call
+from supervisor.durable.journal.call import Call
 from supervisor.model.steps import Waiting, inside_step
 from supervisor.patches import Patch
 

@@ -16,11 +16,11 @@ from supervisor.durable.inferred import code_digest
 from supervisor.durable.inferred.blocked_threads import InferredUnwinding
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
-from supervisor.durable.inferred.holds import AtLimit, AtLock, Queue
+from supervisor.durable.inferred.holds import AtLimit, AtLock, BranchEnd, Queue
 from supervisor.durable.inferred.matching import InferredJournal
 from supervisor.durable.inferred.pool_keys import PoolKeys
 from supervisor.durable.inferred.stuck import Stuck
-from supervisor.durable.journal.call import BranchEnd, Call, Hold, Timer
+from supervisor.durable.journal.call import Call, Hold, Timer
 from supervisor.durable.journal.versions import code_of_version
 
 if TYPE_CHECKING:
@@ -74,6 +74,11 @@ class InferredConductor(Conductor):
         return Queue()
 
     @property
+    def orders(self) -> bool:
+        """Whether the order of events still matters."""
+        return (self.halted is None or not self.unwinding.begun) and not self.tree.over and not self.run.finished
+
+    @property
     def orders_locks(self) -> bool:
         """Whether a branch has to wait for its turn in front of a lock."""
         catches_up = not self.loaded or self.journal.wanted is not None or bool(self._at_locks)
@@ -112,9 +117,15 @@ class InferredConductor(Conductor):
             self._at_locks.discard(call)
         super().cancel(call)
 
-    def _check_repeated(self, call: Call) -> None:
-        if isinstance(call, Timer):
-            self.journal.check_timer(call, self.pending.dropped)
+    async def _repeat(self, first: Call) -> bool:
+        """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
+        call: Call | None = first
+        while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
+            if isinstance(call, Timer):
+                self.journal.check_timer(call, self.pending.dropped)
+            await self.hand(call)
+            call = self.journal.next_due()
+        return True
 
     def leave(self, outcome: Outcome) -> bool:
         """Let the job leave its worker.
@@ -134,7 +145,10 @@ class InferredConductor(Conductor):
         """Return when it is the turn of a branch to end, or to go on."""
         ends = type(call) is BranchEnd and self.loaded
         if not (ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call))):
-            await super().in_turn(call)
+            try:
+                await self.ask(call)
+            finally:
+                call.branch.call = None
 
     def _ends_with_message(self, end: Call) -> bool:
         """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""

@@ -1,4 +1,4 @@
-"""Where a branch of a later run waits, so that it passes as it did before: at a lock, or at the end of a time limit.
+"""Where a branch waits for its turn: at its own end, at a lock, or at the end of a time limit.
 
 Elsewhere: the patches that stop it there (locks.py, time_limits.py).
 """
@@ -9,11 +9,19 @@ from collections.abc import Iterator
 from typing import Final
 
 from supervisor.durable.branches.tree import Branch, lineages_of
-from supervisor.durable.journal.call import Hold, Timer
+from supervisor.durable.journal.call import BRANCH_END, Call, Hold, Timer
 from supervisor.durable.journal.journal import Journal
 
 _LOOKS_AHEAD: Final = 500
 """So many stored steps are read for the branches that may share a semaphore."""
+
+
+class BranchEnd(Call):
+    """The end of a branch. Its parent may see which of several came first."""
+
+    def __init__(self, branch: Branch) -> None:
+        super().__init__(branch, BRANCH_END, "branch")
+        self.turn, self.receiver = 1, branch
 
 
 class AtLock(Hold):

@@ -11,10 +11,13 @@ Elsewhere: the tasks (branch_tasks.py); a step of a task that cannot be told fro
 from asyncio import iscoroutine
 from dataclasses import dataclass, field
 from types import MethodType
-from typing import Any
+from typing import Any, Final
 
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.inferred.digests import mark_of
+
+STRANGER: Final = "/?"
+"""In the name of a branch that was not started in a way that the patches notice."""
 
 
 def name_of(function: Any, which: str) -> str:

@@ -21,6 +21,7 @@ from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.code_digest import is_same_code
 from supervisor.durable.inferred.digests import is_partial, likeness, tell_apart
 from supervisor.durable.inferred.marks import BlindSpots
+from supervisor.durable.inferred.pools import exchange, function_names
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
 from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin, is_blank
@@ -161,8 +162,8 @@ class InferredJournal(Journal):
         alike = [one for one in alike if one.item is None and one.branch not in upwards(holder)]
         named, own = _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
-            functions = {branch.function_names for branch in above}
-            alike = [one for one in alike if one.branch.function_names in functions]
+            functions = {function_names(branch) for branch in above}
+            alike = [one for one in alike if function_names(one.branch) in functions]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
@@ -250,7 +251,7 @@ class InferredJournal(Journal):
         moved = [one for one in loose if one.step is None and one.branch in both and one.lineage is one.branch.lineage]
         for one in moved:
             one.uncount()
-        self._tree.exchange(call.branch, origin.branch)
+        exchange(call.branch, origin.branch)
         for one in moved:
             one.count()
 

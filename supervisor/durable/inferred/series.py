@@ -15,7 +15,8 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.durable.branches.ending import follows_from
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.ending import acted_on, follows_from
 from supervisor.durable.journal.call import Call
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import SupervisorError
@@ -118,3 +119,16 @@ def if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
             cancel.__cause__ = error
             return cancel
     return error
+
+
+def failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
+    """The calls that only ask and have failed just before one of *lasts*, with that one. A retry makes them anew."""
+    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
+    found = []
+    for last in lasts:
+        if (last.lineage, last.nth - 1) in failed and not acted_on(last, by_parents=True):
+            nth = last.nth
+            while (call := failed.get((last.lineage, nth))) is not None:
+                found.append(call)
+                nth -= 1
+    return found

@@ -9,7 +9,7 @@ from typing import Any
 
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import AT_ONCE
-from supervisor.durable.branches.tree import STRANGER, Branch, upwards
+from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.host import Host
 from supervisor.durable.inferred import branch_tasks, branch_threads, transaction_block
@@ -17,7 +17,8 @@ from supervisor.durable.inferred.branch_tasks import MessageTask
 from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
-from supervisor.durable.inferred.series import WorkerSeries, asking, if_incurable
+from supervisor.durable.inferred.marks import STRANGER
+from supervisor.durable.inferred.series import WorkerSeries, asking, failed_in_a_row, if_incurable
 from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
@@ -96,6 +97,10 @@ class InferredSteps(WorkerSteps):
         if (dormant := self._tree.dormant) and not call.in_series and self.is_on_loop():
             for timer in [one for one in dormant if one.branch in upwards(call.receiver)]:
                 dormant.pop(timer)()
+
+    def made_anew(self, retried: list[Call]) -> list[Call]:
+        """The calls of a series that have failed in a row."""
+        return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Name the skipped block that *error* comes from, or say that each retry of a series would raise it."""

@@ -23,10 +23,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from supervisor.durable.branches.replay import CatchUp
-from supervisor.durable.branches.tree import STRANGER
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
 from supervisor.durable.inferred.holds import Queue
+from supervisor.durable.inferred.marks import STRANGER
 from supervisor.durable.inferred.matching import InferredJournal
 from supervisor.durable.journal.call import Unsure
 from supervisor.runtime.log import get_logger

@@ -208,14 +208,6 @@ class Timer(OrderedEvent):
         self.lineage.uses[TIMER] -= 1
 
 
-class BranchEnd(Call):
-    """The end of a branch. Its parent may see which of several came first."""
-
-    def __init__(self, branch: Branch) -> None:
-        super().__init__(branch, BRANCH_END, "branch")
-        self.turn, self.receiver = 1, branch
-
-
 class Hold(Call):
     """A branch that waits until it may go on. Nothing is stored about it."""
 
