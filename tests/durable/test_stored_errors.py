@@ -13,6 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from supervisor.durable.inferred.local_classes import variables_in
+from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode, from_text
 from supervisor.model.backoff import Backoff
 from supervisor.model.needs import says_away
@@ -239,6 +241,14 @@ def test_message_that_cannot_be_made_again_is_refused():
         again(Counting())
 
 
+@pytest.fixture
+def not_strict():
+    outer = callers_variables.set(variables_in)
+    yield
+    callers_variables.reset(outer)
+
+
+@pytest.mark.usefixtures("not_strict")
 def test_class_of_a_function_is_the_callers_own_or_else_the_newest():
     def define():
         class Local(Exception):

@@ -263,6 +263,30 @@ def test_a_run_that_leaves_the_stored_way_stops(stage, later, said):
     assert stage.effects == ["a", "b"]
 
 
+def test_a_loop_that_had_ended_takes_no_other_items(stage):
+    def work(job: Job):
+        for order in (1, 2):
+            job.step("charge", stage.do, order, item=turned(job, order, f"order {order}"))
+        job.sleep("later", DAY)
+
+    assert "for another item" in stage.play(work, replay="strict").error("step")
+    assert stage.effects == ["1", "2"]
+
+
+def test_a_renamed_branch_is_named(stage):
+    async def work(job: Job):
+        await job.spawn(turned(job, "old name", "new"), job.sleep, "later", DAY, item=7)
+
+    assert "in branch 'new#1' instead of branch 'old name#1'" in stage.play(work, replay="strict").error("step")
+
+
+def test_only_job_waits_for_several_branches(stage):
+    async def work(job: Job):
+        await asyncio.gather(job.spawn("one", job.sleep, "later", DAY))
+
+    assert "job.wait_all(branches)" in stage.play(work, replay="strict").error("step")
+
+
 @pytest.mark.parametrize("options", [{"replay": "loose"}, {"version": 0}, {"version": "2"}, {"steps": "no"}])
 def test_odd_options_are_named(options):
     with pytest.raises(InvalidHandler, match=next(iter(options))):

@@ -14,7 +14,9 @@ Elsewhere: a run that has caught up (progress.py).
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
+from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal.call import CANCELLED, Call, Unsure
@@ -49,7 +51,7 @@ class CatchUp:
         raise Unsure(
             wanted.step,
             f"{self._missed()}. Whatever decides the handler's way has to come from `job`. After a change of code, "
-            "give a renamed step `formerly=`, and keep the old way for old jobs: `if job.version >= 2:`",
+            "keep the old way, items and branches for old jobs: `if job.version >= 2:`. A step takes `formerly=`",
         )
 
     def may_go_another_way(self) -> bool:
@@ -57,8 +59,14 @@ class CatchUp:
         return False
 
     def _missed(self) -> str:
-        loose = self._of.pending.loose
-        instead = f", but to {loose[0].name!r}" if loose else ""
+        wanted, call = self._of.journal.wanted, next(iter(self._of.pending.loose), None)
+        assert wanted is not None
+        instead = "" if call is None else f", but to {call.name!r}"
+        if call is not None and call.family == wanted.name:  # an item may be encrypted, and an error is not
+            if wanted.item is not None:
+                instead += " for another item"
+            elif call.lineage.name != wanted.origin.branch:
+                instead += f" in {_shown(call.lineage.name)} instead of {_shown(wanted.origin.branch)}"
         return f"an earlier run began it, and this run does not come to it{instead}"
 
     async def _end_branches(self, under: str) -> bool:
@@ -116,9 +124,21 @@ class CatchUp:
             return True
         if wanted.is_out_of_turn:
             return await of.progress.act()
-        for call in [one for one in pending.loose if one.item is not None and not journal.lacks_steps_of(one.item)]:
+        loose = pending.loose if self._may_lack_items(wanted) else []
+        for call in [one for one in loose if one.item is not None and not journal.lacks_steps_of(one.item)]:
             of.number(call)
             pending.loose.remove(call)
             pending.ready.append(call)
         under_way = [*pending.ready, *pending.tentative, *of.running, *of.waits.paused, *of.waits.open]
         return await of.progress.act(new=False) if any(call.item is not None for call in under_way) else None
+
+    def _may_lack_items(self, wanted: Entry) -> bool:
+        """Whether earlier runs may have ended in the loop of *wanted*. A later step without an item says otherwise."""
+        above = set(lineages_of(wanted.origin.branch))
+        later = (one for one in self._of.journal.to_come() if one.had_effect and not one.is_out_of_turn)
+        return not any(one.item is None and one.origin.branch in above for one in later)
+
+
+def _shown(branch: str) -> str:
+    """The name of a *branch* for people, without the digests of items."""
+    return f"branch {unquote(re.sub('~[0-9a-f]+', '', branch[1:]))!r}" if branch else "the handler"

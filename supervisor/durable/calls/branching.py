@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from supervisor.durable.branches.tree import Branch
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.calls.spawn import All, AllWithErrors, First, SpawnedBranch, Spawns
 from supervisor.durable.calls.timeout import LimitedBlock
@@ -53,6 +54,12 @@ class Branching(StepCaller):
         seconds = self._checked("timeout", check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
         plain = self._item("timeout", item)
         return LimitedBlock(self.spawns, seconds, plain, self._count(TIMER, plain))
+
+    def _stranger(self, name: str, key: object) -> Branch:
+        if self._spawns is not None and any(one.name == name for one in self._spawns.all):
+            remedy = "write `job.wait_all(branches)` or `job.wait_first(branches)` in the handler or in a branch"
+            self.refuse(name, f"a task that `job` has not started waits for it, as in `asyncio.gather`: {remedy}")
+        return super()._stranger(name, key)
 
     def unread_error(self) -> BaseException | None:
         """The error of a spawned branch for which nothing has waited."""

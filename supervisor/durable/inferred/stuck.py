@@ -89,6 +89,10 @@ class Stuck(CatchUp):
         """It may in the programs of release 0.2.0, which has stored no errors."""
         return self._journal.keeps("handled_error")
 
+    def _may_lack_items(self, wanted: Entry) -> bool:
+        """Always: the handler may have made other steps beside a pool."""
+        return True
+
     def _match(self) -> bool:
         pending, journal = self._of.pending, self._journal
         matched = False
