@@ -99,6 +99,17 @@ def test_wrappers_take_all_and_run_no_code_of_an_argument(stage):
     assert (stage.play(work).result, stage.effects) == (["argument", False, False, 1, 1], [])
 
 
+def test_a_task_shows_the_coroutine_that_it_was_given(stage):
+    async def work(job: Job):
+        task = asyncio.create_task(given := asyncio.sleep(0.01))
+        await asyncio.sleep(0)
+        stack = [frame.f_code.co_name for frame in task.get_stack()]
+        await task
+        return stack, task.get_coro() is given
+
+    assert stage.play(work).result == [["sleep"], True]
+
+
 @pytest.mark.parametrize("known", [True, False])
 def test_a_task_that_only_looks_like_one_with_steps_is_not_cancelled(stage, known):
     tasks, alive = [], []

@@ -33,12 +33,18 @@ patch = Patch(__name__)
 class _BranchTask(asyncio.Task[Any]):
     """A task with a given hash. `asyncio.wait` returns sets, and handlers loop over them."""
 
-    def __init__(self, fingerprint: int, coro: Any, **options: Any) -> None:
-        self._fingerprint = fingerprint
+    def __init__(self, branch: WatchedBranch, coro: Any, **options: Any) -> None:
+        self._fingerprint, self._given = branch.fingerprint, branch.coroutine
         super().__init__(coro, **options)
 
     def __hash__(self) -> int:
         return self._fingerprint
+
+    def get_coro(self) -> Any:
+        """The coroutine of the application. Only while its end waits for its turn, the one around it."""
+        return self._given if super().done() or getattr(self._given, "cr_frame", None) else super().get_coro()
+
+    _coro = property(get_coro)  # `get_stack` and `repr` read this
 
 
 class MessageTask(_BranchTask):
@@ -136,13 +142,14 @@ class _Tasks:
             return asyncio.Task(coro, loop=loop, **options)
         asked = branch.tree.unawaited.get(id(branch.coroutine))
         kind = MessageTask if asked is not None and asked[0].kind == "message" else _BranchTask
-        return kind(branch.fingerprint, coro, loop=loop, **options)
+        return kind(branch, coro, loop=loop, **options)
 
 
 async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
     key = branch.task = asyncio.current_task()  # an eager task begins before the factory has returned it
     assert key is not None
     running[key] = branch
+    branch.lacks_hash = branch.own and not isinstance(key, _BranchTask)
     try:
         try:
             value = await follow(branch, coro)
@@ -160,7 +167,7 @@ async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
 async def _in_turn(branch: WatchedBranch) -> None:
     """Let the task of *branch* end at the same point of the journal in each run."""
     tree = branch.tree
-    if branch.own and not isinstance(branch.task, _BranchTask):
+    if branch.lacks_hash:
         tree.blind.sets |= any(name_of(one, "__qualname__").startswith("_wait.") for one in branch.callbacks)
     if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
         return  # a task that is only a step ends when that is delivered

@@ -52,6 +52,8 @@ class WatchedBranch(Branch):
     """A branch of a `WatchedTree`."""
 
     tree: WatchedTree
+    lacks_hash = False
+    """Whether the application has started it, and a foreign factory has made its task."""
     starts: WatchedBranch | None = None
     """The branch whose task it is making."""
 
