@@ -8,7 +8,7 @@ from contextlib import suppress
 import httpx
 import pytest
 
-from supervisor import Job, middleware
+from supervisor import Cancel, Ended, Job, handler, middleware
 from supervisor.durable.inferred.branch_tasks import watch_tasks
 from supervisor.model.hooks import hooks
 from tests.db.shared import shares_db
@@ -132,3 +132,22 @@ def test_with_a_foreign_task_factory_no_later_run_picks_another_task(stage, chai
         hooks().around.pop()
     assert len(set(stage.effects)) == 1
     assert stage.done() if chains else "job.wait_first" in stage.error("step")
+
+
+def test_after_an_undo_all_steps_of_a_pool_keep_the_keys_of_their_items(stage):
+    keys = []
+
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[0], int)
+
+    async def work(job: Job):
+        async def book(item):
+            await job.step("book", lambda item: keys.append((item, job.step_key())), item)
+
+        await job.step("open", int)
+        await asyncio.gather(*map(book, turned(job, "ab", "ba")))
+        if job.token == 1:
+            raise Cancel("gives up")
+
+    stage.play(work, when_dead=handler("guesses.undo")(undo)).retry().done()
+    assert sorted(keys[:2]) == sorted(keys[2:])

@@ -95,6 +95,24 @@ def test_the_error_of_a_branch_fails_the_attempt(stage, replay, waits):
     assert sorted(stage.play(work).done()) == ["a", "a failed", "b"]
 
 
+@pytest.mark.parametrize("in_branch", [False, True])
+def test_an_error_that_was_answered_under_another_item_is_not_retried(stage, replay, in_branch):
+    flaky = stage.failing(1)
+
+    async def work(job: Job):
+        def refund():
+            return job.step("refund", stage.do, "refund", item="order")
+
+        try:
+            await job.spawn("parcel", lambda: job.step("ship", flaky, "ship", item="parcel"))
+        except ValueError:
+            await (job.spawn("undo", refund) if in_branch else refund())
+            raise
+
+    stage.play(work).error("handled")
+    assert stage.effects == ["ship failed", "refund"]
+
+
 def test_a_branch_that_loses_a_race_takes_no_message(stage, replay):
     async def chat(job: Job):
         both = [job.spawn("listen", job.receive, "say") for _ in range(2)]

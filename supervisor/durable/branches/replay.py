@@ -20,6 +20,7 @@ from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal.call import CANCELLED, Call, Unsure
+from supervisor.durable.journal.origin import FORGOTTEN, Origin
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.conductor import Conductor
@@ -110,7 +111,7 @@ class CatchUp:
         if wanted.item is not None or wanted.is_out_of_turn:
             failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
         if wanted.item is not None:
-            failed = [call for call in failed if call.item is None or str(call.item) == wanted.item]
+            failed = [call for call in failed if not _is_other_item_of_loop(call, wanted)]
         return min(failed, key=lambda call: call.stored.seen or 0, default=None)
 
     async def _go_around(self, wanted: Entry) -> bool | None:
@@ -137,6 +138,17 @@ class CatchUp:
         above = set(lineages_of(wanted.origin.branch))
         later = (one for one in self._of.journal.to_come() if one.had_effect and not one.is_out_of_turn)
         return not any(one.item is None and one.origin.branch in above for one in later)
+
+
+def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
+    """Whether both are for different items of one loop or pool. A parent may answer an error under any item."""
+    if call.item is None or str(call.item) == entry.item:
+        return False
+    branch = Origin.read(call.stored.origin or FORGOTTEN).branch
+    for one, other in zip(branch.split("/"), entry.origin.branch.split("/"), strict=False):
+        if one != other:
+            return re.split("[~#]", one)[0] == re.split("[~#]", other)[0]
+    return branch == entry.origin.branch
 
 
 def _shown(branch: str) -> str:

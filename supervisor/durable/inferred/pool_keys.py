@@ -34,24 +34,24 @@ class PoolKeys(Keys):
         return super()._by_turn(use)
 
     def _uses_of(self, name: str) -> dict[str, str]:
-        return forgotten_uses(self._undone, name) or self._hidden_uses.get(name, {})
+        return forgotten_uses(self._undone, name) or self._other_uses.get(name, {})
 
     @cached_property
     def _first_places(self) -> dict[tuple[str, str], int]:
         return {(one.name, item_of(Use.of(one).digest)): one.place for one in reversed(self._steps)}
 
     @cached_property
-    def _hidden_uses(self) -> dict[str, dict[str, str]]:
-        """What the header would have if the database could read the digests."""
-        hidden = [one for one in self._past if one.name in self._undone and "hidden" in (one.identity or ())]
+    def _other_uses(self) -> dict[str, dict[str, str]]:
+        """What the header lacks: the steps with other names than the undone one, and those with encrypted digests."""
+        past = [one for one in self._past if one.identity] if self._undone else []
         uses = {
             self.of(one, one.name): Use.of(one)
-            for one in reversed([*hidden, *self._steps])
+            for one in reversed([*past, *self._steps])
             if one.identity and "key" in one.identity
         }
         alike = Counter((use.name, item_of(use.digest)) for use in uses.values())
         found: dict[str, dict[str, str]] = {}
-        for use in (Use.of(one) for one in hidden if one.state == "superseded"):
+        for use in (Use.of(one) for one in past if one.state == "superseded"):
             if use.branch and (item := item_of(use.digest)).isalnum() and alike[use.name, item] == 1:
                 found.setdefault(use.name, {}).setdefault(item, f"{use.turn} {use.branch}")
         return found
