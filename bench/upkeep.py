@@ -27,7 +27,8 @@ _MOST_EMPTY: Final = 100_000
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--rows", type=int, default=50_000, metavar="N", help="jobs or rows (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=10_000, metavar="N", help="jobs woken (default: %(default)s)")
+    parser.add_argument("--rows", type=int, default=50_000, metavar="N", help="old rows (default: %(default)s)")
     parser.add_argument("--waiters", default="1,1000", metavar="N,N", help="jobs per signal (default: %(default)s)")
     parser.add_argument("--tables", default=",".join(OVERDUE), metavar="A,B", help="tables (default: all)")
     parser.add_argument("--processes", type=int, default=2, metavar="N", help="workers (default: %(default)s)")
@@ -39,7 +40,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     with opened(options, say) as ground:
         bursts, removed = {}, {}
         for waiters in map(int, options.waiters.split(",")):
-            bursts[waiters] = _burst(ground, options.rows, waiters, options.processes)
+            bursts[waiters] = _burst(ground, options.jobs, waiters, options.processes)
             say(f"{waiters} jobs per signal: all done after {readable(bursts[waiters][0])} s")
         made = _made_per_s(ground, min(options.rows, _MOST_EMPTY), options.processes)
         for table in options.tables.split(","):
@@ -49,9 +50,16 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         woken = [(f"{waiters:,}", *map(readable, times)) for waiters, times in bursts.items()]
         rates = [(table, readable(rate), f"{rate / made:.2f}") for table, rate in removed.items()]
         return Report(
-            f"upkeep: while one commit wakes {options.rows:,} jobs, other gates open within {gate_s:.2f} s; old rows "
+            f"upkeep: while one commit wakes {options.jobs:,} jobs, other gates open within {gate_s:.2f} s; old rows "
             f"are removed at {ratio:.2f} x the rate of empty jobs or more ({ground.where()})",
-            {**ground.facts(), "rows": options.rows, "bursts_s": bursts, "made_per_s": made, "removed_per_s": removed},
+            {
+                **ground.facts(),
+                "jobs": options.jobs,
+                "rows": options.rows,
+                "bursts_s": bursts,
+                "made_per_s": made,
+                "removed_per_s": removed,
+            },
             [
                 Table("woken", ("jobs per signal", "all done, s", "longest wait at another gate, s"), woken),
                 Table("retention", ("table", "rows/s", "/ empty jobs"), rates),

@@ -44,7 +44,10 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "scale": ("--workers 1,2 --jobs 1000 --rounds 1", {"scale"}),
     "mixed": ("--jobs 200 --singles 10 --rounds 1 --processes 1", set()),
     "blocked": ("--blocked 300 --claims 20 --rounds 1", None),
-    "upkeep": ("--rows 1000 --waiters 100 --tables result --processes 1", {"upkeep-gates", "upkeep-retention"}),
+    "upkeep": (
+        "--jobs 200 --rows 1000 --waiters 100 --tables result --processes 1",
+        {"upkeep-gates", "upkeep-retention"},
+    ),
     "paused": ("--jobs 1000 --rounds 1 --seconds 0.1 --processes 1", {"paused"}),
     "idle": ("--seconds 2 --settle 1 --waiting 20 --processes 1", {"idle-queries", "idle-cpu", "idle-connections"}),
     "sustained": (
