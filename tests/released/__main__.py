@@ -36,6 +36,7 @@ def _run(release: str, patterns: list[str], rest: list[str]) -> int | None:
         files = [one for one in files if any(fnmatch(one, f"tests/{pattern}") for pattern in patterns)]
         if not files:
             return None
+        exceptions += [test for file in files for test in tree.patching(root, file)]
         # The databases of the tests are new, and stand for ones that were upgraded from the release.
         before, after = (fixtures := root / "tests/support/database.py").read_text().split(_MIGRATES)
         fixtures.write_text(f"{before}{_MIGRATES}, as_release={release!r}{after}")

@@ -13,8 +13,6 @@ PACKAGES = ("supervisor", "pg_supervisor")
 PUBLIC = {"supervisor", *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("*.py"))}
 FOLDERS = ("adapters", "dashboard", "db", "django", "durable", "e2e", "faults", "outbox", "process", "testing", "unit")
 """The others test the release's own benchmarks, deployment files, manual and tools."""
-PLAYS_A_WORKER = re.compile(r"^from tests\.support\.(queue|gates|inside) import", re.MULTILINE)
-"""These fixtures send the internal statements of the service."""
 MOVED = {
     "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
@@ -32,11 +30,16 @@ def unpack(commit: str, root: Path) -> list[str]:
         shutil.rmtree(root / name, ignore_errors=True)
         (root / name).symlink_to(ROOT / name)
     tests = sorted(file for folder in FOLDERS for file in (root / "tests" / folder).glob("test_*.py"))
-    tests = [file for file in tests if not PLAYS_A_WORKER.search(file.read_text())]
     public = [str(file.relative_to(root)) for file in tests if all(map(_is_public, _imports(file)))]
     for file in (root / "tests").rglob("*.py"):
         _follow_moves(file)
     return public
+
+
+def patching(root: Path, file: str) -> list[str]:
+    """The ids of the tests in *file* that replace something inside of the package."""
+    tests = re.findall(r"^(?:async )?def (test_\w+)(.*?)(?=^[\w@]|\Z)", (root / file).read_text(), re.M | re.S)
+    return [f"{file}::{name}" for name, body in tests if 'setattr("supervisor.' in body]
 
 
 @functools.cache
