@@ -12,7 +12,7 @@ transaction as usual, its hooks and logs show the statements, and errors are of 
 never commits, rolls back or closes anything of the caller's. Only on an autocommit connection, where the caller has no
 transaction, a block is a transaction of its own.
 
-Elsewhere: what an adapter offers (base.py); types of connections, for type checkers (protocols.py); the statements
+Elsewhere: what an adapter offers (base.py); types of connections (model/connections.py); the statements
 (supervisor/db/queries).
 """
 
