@@ -218,7 +218,7 @@ language sql as $fn$
        set job_id = excluded.job_id, until = excluded.until, states = excluded.states
 $fn$;
 
--- prune_holds: remove a short batch of keys that are no longer held. Internal, for prune.
+-- prune_holds: remove a short batch of keys that are no longer held. Internal, for prune_piece.
 --
 -- After its time a key is held only while its job is queued or running. So the row stays, with only these two states,
 -- and is checked again later. If the job's own row has the key, the row of unique_hold is removed.

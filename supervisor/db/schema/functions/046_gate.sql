@@ -489,7 +489,7 @@ begin
 end
 $fn$;
 
--- prune_gates: remove what gates no longer need. Internal; called by prune.
+-- prune_gates: remove what gates no longer need. Internal; called by prune_piece.
 --
 -- Params   p_ids: jobs whose dead letters have just been removed. p_limit: the most starts of rate keys to remove.
 create or replace function {schema}.prune_gates(p_ids bigint[], p_limit integer) returns bigint

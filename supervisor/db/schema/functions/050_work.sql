@@ -373,19 +373,21 @@ begin
                           case when least(j.start_by, j.finish_by) < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at, p.mark_at, p.mark_id, j.ctid
             loop
                 v_claimed := v_claimed + 1;
-                if payload is null and (v_queue is not null or (v_bytes >= p_bytes) is not true) then
-                    select j.payload::text into payload from {schema}.job j where j.ctid = tid;
-                    v_bytes := coalesce(v_bytes, 0) + octet_length(payload);
-                end if;
-                if lane <> v_marked then
-                    v_marked := lane;
-                    v_lanes := v_lanes || lane;
-                    v_at := v_at || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
-                    v_at_id := v_at_id || mark_id;
-                end if;
-                if v_queue is not null or v_let_in is not null then
-                    v_ids := v_ids || id;
-                    v_tokens := v_tokens || claims;
+                if lane <> v_marked or payload is null or v_queue is not null or v_let_in is not null then  -- one test for most jobs
+                    if payload is null and (v_queue is not null or (v_bytes >= p_bytes) is not true) then
+                        select j.payload::text into payload from {schema}.job j where j.ctid = tid;
+                        v_bytes := coalesce(v_bytes, 0) + octet_length(payload);
+                    end if;
+                    if lane <> v_marked then
+                        v_marked := lane;
+                        v_lanes := v_lanes || lane;
+                        v_at := v_at || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
+                        v_at_id := v_at_id || mark_id;
+                    end if;
+                    if v_queue is not null or v_let_in is not null then
+                        v_ids := v_ids || id;
+                        v_tokens := v_tokens || claims;
+                    end if;
                 end if;
                 return next;
             end loop;

@@ -68,7 +68,7 @@ begin
 end
 $fn$;
 
--- prune_messages: check a short batch of messages, and remove those that no job needs. Internal; called by prune.
+-- prune_messages: check a short batch of messages, and remove those that no job needs. Internal; called by prune_piece.
 --
 -- Stays    every message of a job that may still run. One that a done job has not received stays with the job's payload.
 -- Returns  how many were checked.

@@ -192,7 +192,7 @@ begin
 end
 $fn$;
 
--- prune_streams: remove a batch of the streams whose time is over. Internal; called by prune.
+-- prune_streams: remove a batch of the streams whose time is over. Internal; called by prune_piece.
 --
 -- Returns  how many rows were removed or put off. The parts of a job go after its events.
 create or replace function {schema}.prune_streams(p_limit integer) returns integer

@@ -159,7 +159,7 @@ begin
 end
 $fn$;
 
--- prune_signals: remove a short batch of signals whose time is over. Internal; called by prune.
+-- prune_signals: remove a short batch of signals whose time is over. Internal; called by prune_piece.
 --
 -- Returns  how many signals were removed or handed to a wait.
 create or replace function {schema}.prune_signals(p_limit integer) returns integer
