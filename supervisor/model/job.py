@@ -386,6 +386,8 @@ class Job:
         run ends only when none of its steps runs any more. If a step's thread outlasts the job's `timeout`, its worker
         is killed.
 
+        In a strict handler, a step without *item* must get the same arguments in each run. In other handlers:
+
         If only one branch uses *name*, the arguments may differ between runs. If several do, give *item*. Without it
         their arguments tell their steps apart, and the job stops if it cannot match them.
 
@@ -505,14 +507,15 @@ class Job:
         When the job leaves its worker, its tasks are cancelled, and its threads get an exception that passes through
         `except Exception`. A branch that is busy outside of a step keeps the job in its worker, and after 10 s the log
         says `job.branch_busy`. The job then leaves without a branch that only sleeps and has never had a step, such as
-        a heartbeat. It leaves without any other after 10 minutes, and then comes back at least once an hour.
+        a heartbeat. It leaves without any other after 10 minutes, and then comes back at least once an hour. The job
+        of a strict handler stays until all of its branches rest.
 
         Each wait starts the count of `max_attempts` anew, unless a step pauses between its tries meanwhile.
 
         `asyncio.timeout`, `asyncio.wait_for` and `asyncio.wait` with a timeout keep no worker, and end in later runs as
         they did at first. Other ways to look at the clock, such as `future.result(timeout=...)` or `task.done()` after
         a sleep, are not stored. For them, a later run lets the branch's steps take as long as before, for a minute in
-        all.
+        all. None of this holds in a strict handler, which uses `timeout`.
         """
         return self._steps(name, formerly).sleep(name, duration, item)
 
