@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -184,7 +184,7 @@ def _timed(call: Callable[[], object]) -> float:
     return time.perf_counter() - began
 
 
-def _in_turns(measures: dict[str, Callable[[], float]], rounds: int) -> dict[str, list[float]]:
+def _in_turns(measures: Mapping[str, Callable[[], float]], rounds: int) -> dict[str, list[float]]:
     """Measure in turns, after a round that warms up."""
     found = in_turns(list(measures), rounds + 1, lambda name, _: measures[name]())
     return {name: times[1:] for name, times in found.items()}
