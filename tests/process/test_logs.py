@@ -55,6 +55,8 @@ def test_a_slow_reader_of_the_log_stops_nothing(db: Database, service: Start, re
                 # On a slow machine, fewer write less than the reader takes.
                 time.sleep(1.0 if kills > 20 and time.monotonic() - began < 30 else 0.1)
             wait_until(lambda: workers_of(one), 10, "a worker is back")
+            # Starts that never get ready are paused, and then too little is logged to fill the pipe.
+            wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30, "a worker is ready")
         ended = time.monotonic()
         wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"] == 3, 10, "three workers are ready")
         back_s = time.monotonic() - ended
