@@ -10,6 +10,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from supervisor import get_job
 from supervisor.client.enqueueing import enqueue, enqueue_many
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
@@ -504,3 +505,14 @@ def test_an_operator_retries_and_cancels_by_function(db: Database, roles: Roles)
     ]  # fmt: skip
     assert not may(reader, "select supervisor.cancel_job('{12}')")
     assert not may(reader, "select supervisor.retry_job('{12}')")
+
+
+def test_logins_that_may_only_read_tables_can_show_a_job(db: Database, roles: Roles) -> None:
+    job = db.value("select id from supervisor.enqueue('k')")
+    db.execute("grant usage on schema supervisor to pg_monitor")
+    db.execute("grant select on all tables in schema supervisor to pg_monitor")
+    roles.make()
+    for role in ("pg_read_all_data", "pg_monitor"):
+        with psycopg.connect(db.server.superuser_conninfo(db.name, options=f"-crole={role}")) as conn:
+            assert get_job(conn, job).status == "queued"
+            assert not may(conn, "select supervisor.enqueue('k')")

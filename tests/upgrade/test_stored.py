@@ -13,6 +13,7 @@ import sys
 import psycopg
 import pytest
 
+from supervisor import get_job
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.rights import SEQUENCES, TABLES
 from supervisor.db.schema.script import script
@@ -149,6 +150,8 @@ def test_a_login_that_may_only_read_the_view_still_finds_its_jobs(stored, releas
     with psycopg.connect(stored.server.superuser_conninfo(stored.name, options="-crole=pg_monitor")) as conn:
         found = conn.execute("select id from supervisor.jobs_of(array(select id from supervisor.jobs)) order by id")
         assert found.fetchall() == stored.rows("select id from supervisor.jobs order by id")
+        conn.execute("set role pg_read_all_data")
+        assert get_job(conn, stored.value("select min(id) from supervisor.history")).status == "done"
 
 
 @pytest.mark.parametrize("as_script", [False, True])

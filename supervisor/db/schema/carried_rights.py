@@ -7,7 +7,7 @@ A new object gets
 * each right that someone had on all of the queue's objects of its kind, as after `grant ... on all tables in schema`.
   The four group roles are left out here, because rights.py states their rights.
 
-Whoever may read the view `jobs` may also call a new function of LOOKUPS.
+Whoever may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
 
 PostgreSQL opens a new function to PUBLIC. Unless one of the two rules does so too, it is closed again if it has had a
 namesake, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
@@ -65,6 +65,11 @@ _CARRY: Final = """
                  union
                 select m.kind, m.identity, e.grantee, 'EXECUTE', false from made m, earlier e
                  where m.name = any ({lookups}) and e.name = 'jobs' and e.privilege = 'SELECT'
+                 union
+                select m.kind, m.identity, 'pg_read_all_data'::regrole::oid, 'EXECUTE', false from made m
+                 where m.name = any ({lookups})
+                   and (prefix is not null or exists (select from ours o where o.kind = m.kind group by o.id
+                                                      having bool_and(o.grantee is distinct from 0)))
                  union
                 select m.kind, m.identity, a.grantee, a.privilege, a.grantable from made m join on_all a using (kind))
             select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from made m

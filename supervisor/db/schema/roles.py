@@ -8,7 +8,7 @@ the schema.
     migrate         --> grant the listed rights again if it installed something; the table `migration` has the prefix
 
 Always true: after `migrate --roles` the four roles have exactly the rights that rights.py lists, and PUBLIC has none. A
-plain `migrate` takes no right away.
+plain `migrate` takes no right away. Both let whoever may read the view `jobs` call the functions of LOOKUPS.
 
 Elsewhere: the rest of a migration (migrate.py); the rights of other roles (carried_rights.py); the page
 for DBAs (docs/roles.md).
@@ -22,7 +22,7 @@ import psycopg
 from psycopg import errors, sql
 
 from supervisor.db.schema.citus import STAY_LOCAL
-from supervisor.db.schema.rights import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, Access
+from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES, Access
 from supervisor.db.statements import check_schema
 from supervisor.errors import InvalidJob, SupervisorError
 
@@ -76,6 +76,21 @@ begin
     for f in select p.oid from pg_catalog.pg_proc p
               where p.pronamespace = '{schema}'::regnamespace and p.proname = any ('{{{functions}}}') loop
         execute format('grant execute on function %s to {role}', f);
+    end loop;
+end $$;"""
+
+_READERS: Final = """do $$
+declare
+    f regprocedure;
+    reader regrole;
+begin
+    for f, reader in
+        select p.oid, r.grantee from pg_catalog.pg_proc p,
+               (select a.grantee from pg_catalog.pg_class c, pg_catalog.aclexplode(c.relacl) a
+                 where c.oid = '"{schema}".jobs'::regclass and a.privilege_type = 'SELECT' and a.grantee <> 0
+                 union select 'pg_read_all_data'::regrole::oid) r
+         where p.pronamespace = '{schema}'::regnamespace and p.proname = any ('{{{functions}}}') loop
+        execute format('grant execute on function %s to %s', f, reader);
     end loop;
 end $$;"""
 
@@ -134,6 +149,8 @@ def additions(schema: str, roles: dict[str, str]) -> list[str]:
         calls = [function for function, whose in FUNCTIONS.items() if purpose in whose]
         if calls:
             made.append(_CALLS.format(schema=schema, functions=",".join(calls), role=_quoted(name)))
+    if roles:
+        made.append(_READERS.format(schema=schema, functions=",".join(LOOKUPS)))
     return made
 
 
