@@ -30,12 +30,14 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
         "concurrency_key": "c:{tenant}", "concurrency_limit": 2, "rate_key": "r:{tenant}", "rate_limit": 10,
         "rate_period": 1, "rate_cost": 1, "fair_key": "a:{account}", "fair_weight": 2, "max_crashes": 1,
     },
-    "mix.unique": {"unique_key": "u:{account}:{tenant}", "queue": "narrow", "timeout": 20, "rehearse": True},
+    "mix.unique": {"unique_key": "u:{account}:{tenant}", "queue": "narrow", "timeout": 20, "rehearse": True,
+                   "steps": False},
     "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
     "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps",), "when_dead": follow_up, "finish_within": 3600},
+    "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
 }  # fmt: skip
@@ -133,5 +135,10 @@ async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until:
     await _run(job, act, tenant, until)
 
 
-_OWN: Final = {"mix.thread": thread, "mix.batch": batch, "mix.steps": steps}
+@_handler("mix.strict")
+async def strict(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
+    await steps.fn(job, account, tenant, act, until)
+
+
+_OWN: Final = {"mix.thread": thread, "mix.batch": batch, "mix.steps": steps, "mix.strict": strict}
 HANDLERS: Final[dict[str, Any]] = {kind: _OWN.get(kind) or _declare(kind) for kind in DECLARED}

@@ -5,9 +5,9 @@ from typing import Final
 
 from tests.support.database import Database
 
-EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited")
+EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited", "key_hold", "set_aside")
 """The service empties these by itself."""
-WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "job_after": "child"}
+WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "past_step": "job_id", "job_after": "child"}
 """These keep rows of dead and cancelled jobs, for a retry. The column names the job."""
 FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
@@ -22,7 +22,7 @@ NOT_OF_JOBS: Final = (
     "place", "pace", "schedule", "schedule_version", "handler", "follow_up",
     "handler_version", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
-    "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job",
+    "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job", "past_release", "thinning", "figure",
 )  # fmt: skip
 """The history, figures, settings, processes and events: no job leaves anything to be cleared away in them."""
 
