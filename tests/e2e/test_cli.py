@@ -545,6 +545,8 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "logs",
         "stack",
         "send",
+        "unreceived",
+        "hand-on",
         "answer",
         "failures",
         "retry",
