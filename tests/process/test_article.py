@@ -84,7 +84,8 @@ def test_a_lease_that_passed_returns_its_job(db: Database, service: Start, tmp_p
 def test_a_service_stopped_mid_run_returns_the_unstarted_with_attempts_unspent(db: Database, service: Start) -> None:
     ids = enqueue(db, "t.sleep", {"seconds": 1.5}, count=40)
     before = {row[0]: row[1] for row in db.rows("select id, run_at from supervisor.job")}
-    one = service(processes=2, concurrency=2, prefetch=8)
+    # On a busy machine a sweep raises the lane's mark, and then released jobs get the time of that mark.
+    one = service(processes=2, concurrency=2, prefetch=8, reap_every_s=60)
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
     assert one.stop() == 0
 
