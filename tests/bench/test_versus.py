@@ -7,6 +7,7 @@ import pytest
 
 from bench.versus import ratio
 from tests.support import warm
+from tests.support.proc import OWN_SHARE
 from tests.support.sizes import FULL
 from tests.support.tools import require
 from tests.upgrade.releases import PUBLISHED
@@ -14,7 +15,13 @@ from tests.upgrade.releases import PUBLISHED
 
 def versus(*words):
     require("git", "git")
-    return warm.run([sys.executable, "-m", "bench.versus", *words], cwd=warm.ROOT, text=True, timeout=110)
+    return warm.run(
+        [sys.executable, "-m", "bench.versus", *words],
+        cwd=warm.ROOT,
+        text=True,
+        timeout=110,
+        start_new_session=OWN_SHARE,
+    )
 
 
 @pytest.mark.parametrize("bench", ["drain", "latency", "enqueue", "steps"] if FULL else ["drain"])

@@ -11,6 +11,7 @@ import pytest
 from bench.peers.env import python_for
 from tests.django.test_tests_of_django import source
 from tests.support.packages import CONSTRAINTS, ROOT, TOOLS, python_of, run
+from tests.support.proc import OWN_SHARE
 
 RELEASES: Final = [release for release in ("5.2", "6.0", "6.1") if not django.__version__.startswith(f"{release}.")]
 FOR_TESTS: Final = (
@@ -44,6 +45,7 @@ def test_the_tests_of_django_pass(release: str, python: str, tmp_path: Path) -> 
         capture_output=True,
         text=True,
         timeout=800,
+        start_new_session=OWN_SHARE,
     )
 
     assert done.returncode == 0, done.stdout + done.stderr

@@ -9,13 +9,20 @@ import pytest
 
 from tests.durable.programs.generate import generate
 from tests.durable.programs.tree import walk
+from tests.support.proc import OWN_SHARE
 from tests.support.service import ROOT
 from tests.support.sizes import FULL
 
 
 def run(*words):
     """Run the command in a process of its own, since it ends a run that hangs by an alarm. Returns its figures."""
-    done = subprocess.run([sys.executable, "-m", "tests.durable", *words], cwd=ROOT, capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.durable", *words],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        start_new_session=OWN_SHARE,
+    )
     said = f"python -m tests.durable {' '.join(words)}\n{done.stdout}{done.stderr[-3000:]}"
     figures = {name: int(count) for name, count in re.findall(r"^(\w+) +(\d+)", done.stdout, re.MULTILINE)}
     return done.returncode, figures, said

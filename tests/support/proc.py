@@ -16,6 +16,10 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _PR_SET_CHILD_SUBREAPER = 36
 
+OWN_SHARE = True
+"""For `start_new_session` of a program that computes for long. Linux shares the processors among sessions: each backend
+of PostgreSQL has one, but all processes of pytest have one together."""
+
 
 @dataclass(frozen=True, slots=True)
 class Process:
