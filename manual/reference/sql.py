@@ -32,7 +32,7 @@ FUNCTIONS: Final = {
         "unset_schedule",
     ),
     "Outages": ("needs", "close_need", "open_need"),
-    "Keys and upgrades": ("key_usage", "beyond_previous"),
+    "Keys and upgrades": ("key_usage", "beyond_previous", "beyond_0_3"),
 }  # fmt: skip
 """The functions that are promised to programs, by their section of the page."""
 
