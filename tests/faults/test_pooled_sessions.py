@@ -169,6 +169,7 @@ def test_building_an_index_sets_no_limit_for_other_clients(db, pooled, monkeypat
 
     monkeypatch.setattr(late_indexes, "_valid", looking)
     migrate(pooled)
+    monkeypatch.setattr(late_indexes, "_valid", valid)  # the connection below is direct, and may prepare statements
     assert (late_indexes.missing(db.connect(), db.schema), seen, left_behind(pooled)) == ([], [], [])
 
 
