@@ -60,7 +60,7 @@ _OF_DATABASE: Final = (
     ),
     (
         "queue_jobs_at_least",
-        "1 if this value of supervisor_queue_jobs is a lower bound. Missing if it is exact.",
+        "1 if this value of supervisor_queue_jobs is a lower bound, 0 if it is exact.",
         ("queue", "status"),
     ),
     (

@@ -41,7 +41,7 @@ async def test_the_dead_jobs_of_one_queue_do_not_hide_those_of_another(db):
     async with await db.aconnect() as conn:
         found = await depths_sql.depths(conn, db.schema)
     assert [(one.dead, one.at_least) for one in found.queues] == [(150, []), (depths_sql.MOST_COUNTED, ["dead"])]
-    assert [status for _, status in of_queues(found)["queue_jobs_at_least"]] == ["dead"]
+    assert [status for (_, status), cut in of_queues(found)["queue_jobs_at_least"].items() if cut] == ["dead"]
 
 
 def test_running_jobs_beyond_the_limit_are_not_denied(db):

@@ -9,6 +9,7 @@ import itertools
 import math
 import random
 import re
+import signal
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
@@ -90,6 +91,9 @@ class Trouble(threading.Thread):
             enqueue_many(conn, [NewJob("t.sleep", {"seconds": 2})] * 20)  # more than may run: some wait in backlogs
             for pid in random.sample(self._service.worker_pids(), 1):
                 proc.kill(pid)
+        if turn % 8 == 3:
+            for pid in self._service.worker_pids()[:1]:
+                proc.kill(pid, signal.SIGTERM)  # its jobs outlast the drain, and are interrupted
         if turn % 5 == 0:
             conn.execute("analyze supervisor.job")
             conn.execute("vacuum analyze supervisor.lane")
@@ -117,7 +121,7 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
         outbox_url=broker.url, outbox_max_attempts=1,
         consume_url=broker.url, consume=f"{TOPIC}=t.noop", consumer="observer",
         handlers=f"{MODULES},tests.support.cron_handlers,tests.support.durable_handlers",
-        processes=2, concurrency=4, prefetch=8, retry_base_s=0.1, target_age_s=60,
+        processes=2, concurrency=4, prefetch=8, retry_base_s=0.1, target_age_s=60, drain_timeout_s=0.2,
         restart_budget=1000, env={"CRON_ENTRIES": '{"o.tick": [{"cron": "* * * * * *"}]}'},
     )  # fmt: skip
     db.execute("select supervisor.set_queue('orders', 50, 1000)")

@@ -55,7 +55,7 @@ def of_queues(depths: Depths) -> Values:
     cut = {(bounded_label("queue", depth.queue), status) for depth in depths.queues for status in depth.at_least}
     return {
         "queue_jobs": jobs,
-        "queue_jobs_at_least": {key: 1.0 for key in jobs if key in cut},
+        "queue_jobs_at_least": {key: float(key in cut) for key in jobs},
         "queue_oldest_seconds": oldest,
         "queue_jobs_limit": {(): depths.limit},
         "queue_lanes": {(): depths.lanes},
