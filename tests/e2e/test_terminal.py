@@ -85,6 +85,7 @@ def test_lines_and_counts_add_up_when_jobs_are_faster_than_the_screen(
     (tmp_path / "shop.py").write_text("from supervisor import handler\n@handler('quick')\nasync def quick(): ...\n")
     db.execute("insert into supervisor.job (kind) select 'quick' from generate_series(1, 6000)")
     with Terminal(["run"], tmp_path, env) as terminal:
+        db.wait_for("select count(*) > 0 from supervisor.history", True, 60)  # the service has started
         db.wait_for("select count(*) from supervisor.job", 0)  # nobody reads the terminal meanwhile
         terminal.shows("more of quick")
         terminal.type(CTRL_C)
