@@ -16,6 +16,7 @@ from supervisor import (
     CitusNode,
     Cron,
     Ended,
+    EndedJob,
     EndedStep,
     Enqueued,
     EnqueuedBatch,
@@ -24,6 +25,7 @@ from supervisor import (
     Handler,
     InDoubt,
     Job,
+    JobBranch,
     JobInfo,
     JobList,
     JobStack,
@@ -45,6 +47,7 @@ from supervisor import (
     enqueue_many,
     forecast,
     get_job,
+    hand_on_messages,
     handler,
     inbox,
     job_stack,
@@ -59,9 +62,11 @@ from supervisor import (
     publish,
     publish_many,
     release_order,
+    remove_signal,
     reschedule_jobs,
     result_of,
     retry_jobs,
+    send_or_start,
     server_sent_events,
     signal,
     stream_of,
@@ -71,7 +76,7 @@ from supervisor import (
     send as send_message,
 )
 from supervisor.errors import UniqueConflict
-from supervisor.testing import Ran, assert_enqueued, drain, provide, run, run_async
+from supervisor.testing import Ran, assert_enqueued, drain, provide, run, run_async, why_not_strict
 
 
 @on_worker_start
@@ -265,3 +270,24 @@ def start_a_server() -> None:
 async def find_nodes(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(node_of(sync, "orders", 7), CitusNode)
     assert_type((await node_of(aio, "acme.orders")).port, int)
+
+
+@handler("orders.charge", replay="strict", version=2)
+async def charge_all(job: Job, orders: list[int]) -> None:
+    async def one(order: int) -> None:
+        await job.step("charge", charge, job.uuid(item=order).hex, item=order)
+
+    branches = [job.spawn("order", one, order, item=order, limit=4) for order in orders]
+    assert_type(branches, list[JobBranch])
+    async with job.timeout(60 + job.random()):
+        await job.wait_all(branches)
+    print(await job.now(), await job.receive_until("vote", lambda votes: len(votes) > job.version))
+
+
+async def talk(sync: Connection[Any], aio: AsyncConnection[Any], ended: Ended) -> None:
+    assert_type(ended.jobs, list[EndedJob])
+    assert_type(send_or_start(sync, send.at(unique_key="k").new_job(7), "line", "hello"), Enqueued)
+    started = await send_or_start(aio, NewJob("chat", unique_key="k"), "line")
+    assert_type(await hand_on_messages(aio, ended.id, started), int)
+    assert_type(remove_signal(sync, "approval:7"), bool)
+    assert_type(why_not_strict(charge_all), list[str])
