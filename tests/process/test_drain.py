@@ -156,7 +156,7 @@ def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Datab
     """The ordinary case: an async handler is cancelled at the deadline and its job keeps its place."""
     [job_id] = enqueue(db, "t.sleep", {"seconds": 60})
     before = job(db, job_id)["run_at"]
-    one = service(processes=1, drain_timeout_s=0.5)
+    one = service(processes=1, drain_timeout_s=0.5, reap_every_s=60)  # a slow sweep would raise the mark, and so run_at
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     assert one.stop() == exit_codes.CUT
     after = job(db, job_id)
