@@ -10,7 +10,7 @@ import pytest
 from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database
-from tests.support.jobs import enqueue, enqueue_all, job, wait_done
+from tests.support.jobs import enqueue, enqueue_all, job, keep_sweeps_out, wait_done
 from tests.support.service import Service
 
 Start = Callable[..., Service]
@@ -84,8 +84,8 @@ def test_a_lease_that_passed_returns_its_job(db: Database, service: Start, tmp_p
 def test_a_service_stopped_mid_run_returns_the_unstarted_with_attempts_unspent(db: Database, service: Start) -> None:
     ids = enqueue(db, "t.sleep", {"seconds": 1.5}, count=40)
     before = {row[0]: row[1] for row in db.rows("select id, run_at from supervisor.job")}
-    # On a busy machine a sweep raises the lane's mark, and then released jobs get the time of that mark.
-    one = service(processes=2, concurrency=2, prefetch=8, reap_every_s=60)
+    keep_sweeps_out(db)
+    one = service(processes=2, concurrency=2, prefetch=8)
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
     assert one.stop() == 0
 

@@ -12,7 +12,7 @@ import pytest
 from supervisor.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
-from tests.support.jobs import enqueue, enqueue_all, job, wait_done
+from tests.support.jobs import enqueue, enqueue_all, job, keep_sweeps_out, wait_done
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
@@ -156,7 +156,8 @@ def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Datab
     """The ordinary case: an async handler is cancelled at the deadline and its job keeps its place."""
     [job_id] = enqueue(db, "t.sleep", {"seconds": 60})
     before = job(db, job_id)["run_at"]
-    one = service(processes=1, drain_timeout_s=0.5, reap_every_s=60)  # a slow sweep would raise the mark, and so run_at
+    keep_sweeps_out(db)
+    one = service(processes=1, drain_timeout_s=0.5)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     assert one.stop() == exit_codes.CUT
     after = job(db, job_id)

@@ -47,3 +47,10 @@ def end_sleep(db: Database, job_id: int) -> None:
         " update supervisor.job set run_at = now() where id in (select job_id from ended)",
         [job_id],
     )
+
+
+def keep_sweeps_out(db: Database) -> None:
+    """Hold the sweeper's lock. A slow sweep raises a lane's mark, and jobs that go back then get the mark's time."""
+    db.execute("select pg_advisory_lock(hashtextextended(%s, 0))", [f"pg-supervisor tend {db.schema}"])
+    found = f"select distinct queue, priority from {db.schema}.job"  # the sweeper also discovers the lanes
+    db.execute(f"insert into {db.schema}.lane (queue, priority) {found} on conflict do nothing")
