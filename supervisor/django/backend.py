@@ -39,9 +39,9 @@ from supervisor.django.interface import (
     normalize_json,
 )
 from supervisor.django.interface import Task as AnyTask
+from supervisor.django.one_database import refuse_task_in
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
-from supervisor.django.transactions import refuse_task_in
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, filled, with_braces
 from supervisor.model.new_job import NewJob, job_options

@@ -6,6 +6,7 @@
             Order.objects.filter(pk=order_id).update(paid=True)      # committed if and only if the job is done
 
 Always true: in the block, a statement that writes on any other connection of the thread is refused before it is sent.
+Only a project that uses `job_atomic` imports this module; the check W005 relies on that.
 
 Elsewhere: `job.transaction()`, the same on a connection of the worker (worker/transactions.py).
 """
@@ -14,20 +15,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
 from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.django.database import queue_alias, worker_database
+from supervisor.django.one_database import open_block, written_elsewhere
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import InStep, Job
 from supervisor.patches.sql_text import ends_transaction, text_of, writes
-
-_ending: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)  # with its alias
 
 
 @contextmanager
@@ -62,7 +61,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         for other in connections.all():
             if other.alias != alias:
                 stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
-        stack.callback(_ending.reset, _ending.set((job, alias)))
+        stack.callback(open_block.reset, open_block.set((job, alias)))
         yield
         _check_not_marked(job, alias)
 
@@ -85,12 +84,6 @@ def _check_not_marked(job: Job, alias: str) -> None:
         )
 
 
-def refuse_task_in(other: str) -> None:
-    """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other*."""
-    if (ending := _ending.get()) and ending[1] != other and connections[ending[1]].in_atomic_block:
-        raise _written_elsewhere(*ending, other)
-
-
 def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> Any:
     if ends_transaction(text_of(text, more[-1]["connection"].connection)):
         raise NotExactlyOnce(
@@ -104,13 +97,5 @@ def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> An
 def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
     other = more[-1]["connection"]
     if writes(text_of(text, other.connection)) and not is_tolerated(job.kind):
-        raise _written_elsewhere(job, alias, other.alias)
+        raise written_elsewhere(job, alias, other.alias)
     return send(text, *more)
-
-
-def _written_elsewhere(job: Job, alias: str, other: str) -> NotExactlyOnce:
-    return NotExactlyOnce(
-        job.id,
-        f"job_atomic would write to the database {other!r}, which cannot commit together with the job in {alias!r}",
-        "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
-    )

@@ -1,0 +1,27 @@
+"""A block of `job_atomic` writes only to the database of its job, and a task that it enqueues is such a write."""
+
+from contextvars import ContextVar
+from typing import Final
+
+from django.db import connections
+
+from supervisor.errors import NotExactlyOnce
+from supervisor.model.job import Job
+
+open_block: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)
+"""The job and the alias of the block around the caller."""
+
+
+def refuse_task_in(other: str) -> None:
+    """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other*."""
+    if (block := open_block.get()) and block[1] != other and connections[block[1]].in_atomic_block:
+        raise written_elsewhere(*block, other)
+
+
+def written_elsewhere(job: Job, alias: str, other: str) -> NotExactlyOnce:
+    """The error for a write to *other* in a block of *alias*."""
+    return NotExactlyOnce(
+        job.id,
+        f"job_atomic would write to the database {other!r}, which cannot commit together with the job in {alias!r}",
+        "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
+    )
