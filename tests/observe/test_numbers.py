@@ -137,8 +137,11 @@ def test_each_step_is_counted_once_and_what_waits_is_shown(db: Database, service
     enqueue(conn, "d.approval", {"name": "yes"})
     enqueue(conn, "d.refused")
     db.wait_for("select count(*)::int from supervisor.job", 1, 20)
-    wait_slowly(lambda: one.metric("supervisor_waiting_jobs", waits_for="signal") == 1, 10, "one waits")
-    assert one.metric("supervisor_waiting_jobs", waits_for="jobs") == 0
+    wait_slowly(  # the count that is shown may be older than the end of the other jobs
+        lambda: [one.metric("supervisor_waiting_jobs", waits_for=what) for what in ("signal", "jobs")] == [1, 0],
+        10,
+        "one waits for a signal, and none for jobs",
+    )
     wait_slowly(lambda: one.metric("supervisor_waiting_oldest_seconds", waits_for="signal") > 1, 10, "its age is shown")
     assert one.metric("supervisor_jobs_total", kind="d.approval", outcome="waiting") == 2
     signal(conn, "yes")
