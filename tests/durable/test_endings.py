@@ -156,6 +156,18 @@ def test_a_follow_up_may_gather_a_job_with_the_key_that_it_holds(stage, option):
     assert stage.start(lambda: 1 / 0, when_dead=declared(undo), max_attempts=1, **{option: "k"}).effects == ["refunded"]
 
 
+@pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
+def test_a_job_that_is_retried_after_its_follow_up_leaves_no_link(stage, option):
+    charge = stage.failing(1)
+
+    def undo(ended: Ended):
+        stage.do("undo")
+
+    stage.start(lambda: charge("charge"), when_dead=declared(undo), max_attempts=1, **{option: "k"})
+    assert stage.retry().done() == ["charge failed", "undo", "charge"]
+    assert stage.conn.execute("select * from supervisor.job_after").fetchall() == []
+
+
 def test_a_retry_waits_for_a_dead_follow_up_that_may_undo_an_unfinished_step(stage):
     charge, refund = stage.failing(1), stage.failing(1)
 

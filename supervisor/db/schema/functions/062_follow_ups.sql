@@ -190,7 +190,7 @@ $fn$;
 -- A follow-up that has got steps may undo them, so it has to be done first. Any other one only has to end.
 -- Locks    the dead letters of such jobs, in the order of ids.
 create or replace function {schema}.await_follow_ups(p_ids bigint[]) returns void
-language plpgsql as $fn$
+language plpgsql {pinned_joins} as $fn$
 begin
     with waits as materialized (
         select d.id, {schema}.pending_follow_up(d.headers) as follow_up,
@@ -205,5 +205,9 @@ begin
     insert into {schema}.gated (job_id, gate, due_at)
     select w.id, {dead_gate}, clock_timestamp() from waits w where w.follow_up <> w.id
         on conflict do nothing;
+    -- hold_keys has linked some jobs to follow-ups that have ended since. No gate would remove these links.
+    delete from {schema}.job_after l
+     where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}))
+       and l.failed = 'run' and not exists (select from {schema}.gated g where g.job_id = l.child offset 0);
 end
 $fn$;
