@@ -136,6 +136,8 @@ def additions(schema: str, roles: dict[str, str]) -> list[str]:
     where, made = _quoted(check_schema(schema)), []
     if roles:
         made.append(f"grant usage on schema {where} to {', '.join(map(_quoted, roles.values()))};")
+        # Before the roles, as in an upgrade (carried_rights.py): a dump lists rights in the order of their grants.
+        made.append(_READERS.format(schema=schema, functions=",".join(LOOKUPS)))
     for table, access in TABLES.items():
         made += [
             f"grant {', '.join(rights)} on {where}.{_quoted(table)} to {_quoted(name)};"
@@ -149,8 +151,6 @@ def additions(schema: str, roles: dict[str, str]) -> list[str]:
         calls = [function for function, whose in FUNCTIONS.items() if purpose in whose]
         if calls:
             made.append(_CALLS.format(schema=schema, functions=",".join(calls), role=_quoted(name)))
-    if roles:
-        made.append(_READERS.format(schema=schema, functions=",".join(LOOKUPS)))
     return made
 
 
