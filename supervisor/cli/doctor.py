@@ -56,6 +56,10 @@ def doctor(
 
     If the database is down, it still checks everything else. If a check is impossible, because a right is missing or a
     table is locked, that is a finding, and the other checks still run.
+
+    It cannot see that RDS Proxy saves few connections, or that a server which sleeps when idle stays awake
+    (docs/managed.md). It can by chance mistake a pooler that numbers its sessions from 1, such as Supavisor, for a
+    direct connection. Use the server's own address, or the pooler's session mode with SUPERVISOR_DIRECT_HOSTS.
     """
     from supervisor.cli import output
     from supervisor.doctor import Finding, Level, Report

@@ -59,6 +59,10 @@ def migrate(
 
     You can use this command for one upgrade and a script of --sql for the next. With --roles, the script creates the
     roles too. If the login may not create roles, --roles changes nothing and prints the statements for a DBA.
+
+    Each name of SUPERVISOR_DATABASES gets a range of job ids. * All ids are below 2^53. The doctor warns long before a
+    range is used up. Without a name, or with the name `default`, ids count from 1. Rarely, two names get the same
+    range, and the list is refused. Numbered names, such as `shard_1`, do not collide.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load

@@ -81,6 +81,13 @@ def try_(
     A batch handler gets this one job. Start and stop hooks are called around each run. A line says if a worker would
     have stopped the job for its timeout. The first Ctrl-C stops the handler and shows where it was, and the second ends
     the process. With --json, what the handler prints goes to stderr.
+
+    For a Django task, use `manage.py supervisor try` with a payload such as `'{"args": [7], "kwargs": {}}'`.
+
+    The exit code is 0 if the job is done. It is 1 if the job has failed, or an on_commit function after the commit. It
+    is 2 if no handler has this kind or the payload does not fit, and 75 if the job waits, snoozes, or lacks a provider.
+    It is 78 if the handlers cannot be imported or a start hook has failed, and 130 after Ctrl-C or if you quit the
+    debugger.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load

@@ -359,6 +359,11 @@ def delete_jobs(
     delete by tag until it finds nothing.
 
     A transaction must be READ COMMITTED, and should be short: workers store no log lines until it ends.
+
+    A job with `after_failed="run"` is not cancelled, and one that you enqueue after the delete does not wait. A gather
+    that has read the result already does not fail. If the deleted job was queued, the jobs that it gathers are
+    cancelled. A caller that waits for its result gets `JobCancelled` or `JobUnknown`. The other jobs of its batch lose
+    the log lines that they share with it. Its unique, ordering and concurrency keys are freed.
     """
     return _give(
         conn,

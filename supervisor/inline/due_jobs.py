@@ -132,6 +132,11 @@ def drain(
     closed and what it has SET ends. A custom setting such as `app.tenant` ends only if the statement that sets it names
     it, or the source of a function does.
 
+    With Django, two things differ from a worker while your transaction is open, as it is in a `TestCase`. A handler's
+    `atomic()` is a plain savepoint, unlike `job_atomic`. Its end checks no deferred constraint, such as a foreign key.
+    So an `except IntegrityError` around it catches nothing, and `drain` does not report the violation. `SET LOCAL` and
+    temporary tables last beyond the block. `drain` calls no `on_commit` function, not even one of `job_atomic`.
+
     Args:
         conn: Any connection that `enqueue` takes. With an async connection, await the call.
         queue: Run only the jobs of this queue.

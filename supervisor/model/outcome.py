@@ -153,6 +153,13 @@ class Snooze(Exception):
 class Unavailable(Exception):
     """Raise it when a provider is unavailable: the job waits until that is back, and loses no attempt.
 
+    A job with steps can succeed without calling the provider, because an earlier run has made the call. So only the
+    success of a step that has failed in the outage shows that the provider is back. Steps count as the same if they
+    have the same kind of job, function and name. Words with a digit are ignored, so `charge:17` matches `charge:18`.
+
+    If the handler calls the provider between its steps, each run that ends as done counts. If no job that has failed in
+    the outage is left, any success counts.
+
     Args:
         need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
         retry_after: The pause that the provider has asked for, if any: seconds, a timedelta, or the text of its

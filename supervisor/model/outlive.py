@@ -19,6 +19,10 @@ def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
     (`start_new_session=True`) is let go when its handler ends by itself. Programs of a start hook belong to no run. A
     container or a systemd unit ends all of its processes when it stops, whatever this says.
 
+    The supervisor recognizes programs by a number in their limit of file locks (`ulimit -x`), which Linux does not
+    enforce. It misses a program that resets its limits, as `sudo` may, and one that it may not signal. If the limit
+    cannot be set, the log says `programs.not_followed`.
+
     Args:
         what: "run": they stay if this run is stopped, and end with the worker. That suits a helper that later jobs use
             too. "worker": the supervisor never ends them.

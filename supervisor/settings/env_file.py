@@ -5,6 +5,7 @@
 The file may be UTF-8 or UTF-16, with any line ends. Quoted values may have several lines. In double quotes, a backslash
 escapes n, r, t, a quote, a dollar and itself, except in a path of Windows. `${NAME}` and `${NAME:-default}` take
 variables of the environment or of earlier lines. A `${NAME}` that is not set is refused, and so is a `$NAME` that is.
+A comment needs a space before its `#`.
 
 Always true: a line that tools read in different ways is refused, with its number and the remedy. No message contains a
 value.

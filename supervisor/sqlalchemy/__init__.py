@@ -71,6 +71,12 @@ def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False)
     `after_commit` listeners are called once, after the job's commit. Collect their work in `session.info`: what is
     there at a `commit()` outlasts a later `rollback()`. The statements COMMIT and ROLLBACK are refused.
 
+    Your engine's execution options, listeners, `search_path` and time zone apply. The session has the worker's database
+    login, not your engine's. Nothing applies that `connect_args` or a `connect` listener sets. Set such values in an
+    `after_begin` listener. An engine on another database than the queue's can only be read. A write raises
+    `NotExactlyOnce`. The block needs the isolation level `READ COMMITTED`. If your engine asks for a stricter one, but
+    this code does not need it, pass `read_committed=True`.
+
     Args:
         sessions: What makes your sessions: a `sessionmaker`, an `async_sessionmaker`, a scoped session such as Flask's
             `db.session`, or a class. None: a session of SQLAlchemy, or of SQLModel if the program uses that.

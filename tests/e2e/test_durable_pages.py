@@ -171,7 +171,7 @@ def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Term
     page = blocks("agents.md", terminals.place)
     parrot = terminals.place / "parrot.py"
     port = str(free_port())
-    parrot.write_text(parrot.read_text().replace("8400", port))
+    parrot.write_text((ROOT / "docs/examples/parrot.py").read_text().replace("8400", port))
     settings, service = page["service"].replace("8400", port).splitlines()
     terminals.env |= dict(setting.split("=", 1) for setting in settings.removeprefix("export ").split())
     enqueue, show, signal, show_again = page["commands"].splitlines()

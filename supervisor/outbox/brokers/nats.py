@@ -3,7 +3,7 @@
     nats://user:password@host:4222,host2:4222?headers=encoded       also tls://; a user without a password is a token
 
 The attributes of an event are plain text in headers. With `headers=encoded` they are %-encoded, as in draft 1.0.3 of
-the NATS binding of CloudEvents.
+the NATS binding of CloudEvents. Give that option to both relay and consumer.
 
 Each event has the header `Nats-Msg-Id`. So if it is sent again within the stream's duplicate window, the stream stores
 it once. This driver creates no streams. If no stream takes the subject of an event, the event is refused, unless
