@@ -55,8 +55,11 @@ POINTS: Final[Mapping[str, Point]] = {
         "it is refused",
     ),
     "session_state": Point(
-        "a block leaves a temporary table or a `SET`", "the run's next block can use it", "it ends with the block"
+        "a block leaves a temporary table, `SET`, lock or adapter",
+        "the run's next block can use it",
+        "it ends with the block",
     ),
+    "commit_in_sql": Point("a job's transaction sends `COMMIT` as SQL", "it commits early", "it is refused"),
     "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
     "detached_program": Point(
         "a handler's program starts a daemon and exits", "that outlives the worker", "it needs `outlive`"

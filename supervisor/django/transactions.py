@@ -21,7 +21,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.exactly_once import is_tolerated
+from supervisor.adapters.exactly_once import is_tolerated, may_end_early
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.one_database import open_block, written_elsewhere
 from supervisor.errors import NotExactlyOnce
@@ -85,7 +85,7 @@ def _check_not_marked(job: Job, alias: str) -> None:
 
 
 def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> Any:
-    if ends_transaction(text_of(text, more[-1]["connection"].connection)):
+    if ends_transaction(text_of(text, more[-1]["connection"].connection)) and not may_end_early(job.kind):
         raise NotExactlyOnce(
             job.id,
             "a statement in job_atomic would end its transaction before the job has ended",

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
+from supervisor.adapters.exactly_once import may_end_early
 from supervisor.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
@@ -24,6 +25,7 @@ from supervisor.adapters.psycopg import (
     own_session,
     takes_statements,
 )
+from supervisor.db.connections.lasting import lasts_for_run
 from supervisor.db.queries import commits as commits_sql
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.patches.statement_hook import Sending, watched
@@ -87,10 +89,11 @@ class Savepoints:
     def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
         """Yield a new connection object on the session of *conn*, with psycopg's defaults as in a worker.
 
-        So the loaders and factories of the caller, such as Django's, and those of the handler do not meet.
+        So the loaders and factories of the caller, such as Django's, and those of the handler do not meet. A program
+        of release 0.2.0 gets *conn* itself, and so finds its adapters in its next block.
         """
         session = conn.pgconn
-        if session.pipeline_status:  # only the object that has begun a pipeline can use it
+        if session.pipeline_status or lasts_for_run():  # only the object that has begun a pipeline can use it
             yield conn
             return
         notified = session.notify_handler
@@ -106,7 +109,7 @@ class Savepoints:
     def _open(self, conn: Any, before: BeforeBlock) -> Iterator[None]:
         self._settings = before.settings
         try:
-            with refusing_ends(conn, before.settings):
+            with refusing_ends(conn, before.settings, is_own=is_idle(conn)):
                 yield
         finally:
             self._settings = None
@@ -131,16 +134,17 @@ class Savepoints:
 
 
 @contextmanager
-def refusing_ends(conn: Any, settings: dict[str, str] | None = None) -> Iterator[None]:
+def refusing_ends(conn: Any, settings: dict[str, str] | None = None, *, is_own: bool = False) -> Iterator[None]:
     """Let the cursors of the psycopg connection *conn* refuse COMMIT and ROLLBACK.
 
     Args:
         settings: Gets the value that each custom setting has before a statement sets it.
+        is_own: Whether the transaction is only that of the block.
     """
 
     def check(statement: Any, params: Any) -> Sending | None:
         text = "" if statement is None else text_of(statement, conn)
-        if ends_transaction(text):
+        if ends_transaction(text) and not (is_own and may_end_early(None)):
             raise RuntimeError(
                 "a statement with COMMIT or ROLLBACK was not sent: it would end the transaction in which the whole job "
                 "runs here. In a worker it would end the job's transaction too early. Remove it: the end of a block "

@@ -26,8 +26,7 @@ class Twins:
 
     def __init__(self, conn: Any) -> None:
         own = conn.adapters
-        is_global = (own._dumpers, own._loaders) == (adapters._dumpers, adapters._loaders)
-        self._adapters = adapters if is_global else own  # what is registered globally later counts too
+        self._adapters = adapters if _are_alike(own, adapters) else own  # what is registered globally later counts too
         self._notice, self._notify = [*conn._notice_handlers], [*conn._notify_handlers]
 
     def of(self, conn: Any) -> Any:
@@ -37,6 +36,16 @@ class Twins:
         twin = object.__new__(type(conn))
         twin.__dict__ = conn.__dict__
         return twin
+
+    def changes(self, conn: Any) -> dict[str, Any]:
+        """The attributes that `of` would set back, if a handler has changed one of them."""
+        now = {name: getattr(conn, name) for name in ("_adapters", "_notice_handlers", "_notify_handlers")}
+        own, *handlers = now.values()
+        return {} if _are_alike(own, self._adapters) and handlers == [self._notice, self._notify] else now
+
+
+def _are_alike(one: AdaptersMap, other: AdaptersMap) -> bool:
+    return (one._dumpers, one._loaders) == (other._dumpers, other._loaders)
 
 
 def open_blocks(conn: Any) -> int:

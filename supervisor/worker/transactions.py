@@ -122,7 +122,7 @@ class HandlerTransaction:
 
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
-        self._block = pools.connection(self._run.job) if isinstance(pools, HandlerPools) else _in_block(pools)
+        self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_block(pools)
         self._conn = await self._block.__aenter__()
         self._run.use_connection(self._conn)
         return self._conn
@@ -158,7 +158,7 @@ class HandlerTransaction:
         try:
             run, pools = self._run, self._transactions.pools
             if isinstance(pools, HandlerPools):
-                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run.job))
+                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
             else:
                 self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
                 self._stack.enter_context(self._conn.transaction())

@@ -11,6 +11,7 @@ from psycopg.types.string import TextLoader
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import send_last
+from supervisor.worker.run import Run
 from tests.db.test_lent_connections import claimed, ending, of_one
 from tests.support.pgbouncer import PgBouncer
 
@@ -29,8 +30,12 @@ end $$
 """
 
 
-def borrow(pools, job=None):
-    return pools.sync_connection(math.inf, lambda _: None, job)
+def borrow(pools, run=None):
+    return pools.sync_connection(math.inf, lambda _: None, run)
+
+
+def a_run():
+    return Run(SimpleNamespace(id=1, token=1, kind="import"), 0)
 
 
 @pytest.mark.pg("18")
@@ -97,10 +102,47 @@ async def test_a_pooler_gets_its_session_back_as_it_was(db):
 @pytest.mark.parametrize(("release", "second"), [("0.2", "other"), ("0.3", '"$user", public')])
 async def test_only_the_next_block_of_a_program_of_0_2_finds_what_was_left(db, monkeypatch, release, second):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
-    job, seen = SimpleNamespace(kind="import"), []
+    run, seen = a_run(), []
     async with of_one(db) as pools:
-        for one in (job, job, SimpleNamespace(kind="import")):
+        for one in (run, run, a_run()):
             with borrow(pools, one) as conn:
                 seen += conn.execute("show search_path").fetchone()
                 conn.execute("set search_path = other")
     assert seen == ['"$user", public', second, '"$user", public']
+
+
+@pytest.mark.parametrize("between", [0, 2])
+async def test_it_finds_all_of_that_although_other_jobs_had_the_connection(db, monkeypatch, between):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
+    db.execute(DISTURB.replace(", set_config('shop.clerk', 'ann', false)", ""))
+    run, asked = a_run(), f"{STATE}, 7"
+    async with of_one(db) as pools:
+        with borrow(pools, run) as conn:
+            opened = conn.execute(asked).fetchone()
+            conn.execute("select public.disturb(); set shop.desk = 3; set role pg_database_owner")
+            conn.adapters.register_loader("int4", TextLoader)
+            left = (*conn.execute(asked).fetchone()[:7], "stage", ["news"], 1, "7")
+        for other in [a_run() for _ in range(between)]:
+            with borrow(pools, other) as conn:
+                assert conn.execute(asked).fetchone() == (*opened[:7], "stage", ["news"], 1, 7)
+                conn.execute("set shop.desk = 4")
+                other.finishing = True
+        for _ in range(2):
+            with borrow(pools, run) as conn:
+                assert conn.execute(asked).fetchone() == left
+        run.ended = 1.0
+        with borrow(pools, a_run()) as conn:
+            assert conn.execute(asked).fetchone() == opened
+
+
+@pytest.mark.parametrize("result", [None, "7"])
+@pytest.mark.parametrize("then", [[], ["insert into loaded values (2)"]])
+async def test_a_script_of_such_a_program_may_commit(db, monkeypatch, result, then):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
+    holder, [job] = claimed(db, 1)
+    async with of_one(db) as pools, pools.connection(a_run()) as conn:
+        for text in ("begin; create table loaded as select 1; commit;", *then):
+            await conn.execute(text)
+        assert db.value("select count(*) from loaded") == 1
+        assert await send_last(conn, db.schema, ending(holder, job, result))
+    assert (db.statuses(), db.value("select count(*) from loaded")) == ({"done": 1}, 1 + len(then))

@@ -31,10 +31,10 @@ from psycopg_pool import ConnectionPool, PoolTimeout
 from psycopg_pool import pool as threaded
 
 from supervisor.db.connections.async_pool import AGAIN_S, MAX_IDLE_S, NAME, AsyncPool
+from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
 from supervisor.db.connections.link import answered, service_conninfo
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.claims import ClaimedJob
 from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.log_throttle import LogThrottle
 
@@ -108,17 +108,17 @@ class HandlerPools:
         for one in (connection_twin, sql_text, statement_hook):
             one.patch.apply()
 
-    def connection(self, job: ClaimedJob | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
-        """Lend a connection to the async handler of *job*."""
-        return _Loan(partial(self._take, job), self._async)
+    def connection(self, run: Borrower | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
+        """Lend a connection to the async handler of *run*."""
+        return _Loan(partial(self._take, run), self._async)
 
-    async def _take(self, job: ClaimedJob | None) -> _Taken:
+    async def _take(self, run: Borrower | None) -> _Taken:
         """Return the first connection that works. After an outage all older connections are broken."""
         until = time.monotonic() + self._timeout_s
         while True:
             conn = await self._async.take(until)
             try:
-                return conn, await conn.begin_loan(self._patience_s, job)
+                return conn, await conn.begin_loan(self._patience_s, run)
             except BaseException as error:
                 conn.pgconn.finish()
                 self._async.give_back(conn)
@@ -137,7 +137,7 @@ class HandlerPools:
 
     @contextmanager
     def sync_connection(
-        self, deadline: float, lent: Callable[[LentConnection | None], None], job: ClaimedJob | None = None
+        self, deadline: float, lent: Callable[[LentConnection | None], None], run: Borrower | None = None
     ) -> Iterator[LentConnection]:
         """Lend a connection to a handler in a thread. Wait for one until *deadline* (monotonic) at most.
 
@@ -150,7 +150,7 @@ class HandlerPools:
             conn = pool.getconn(_left(until))
             try:
                 lent(conn)
-                if (of_handler := _begun(conn, job)) is not None:
+                if (of_handler := _begun(conn, run)) is not None:
                     try:
                         yield of_handler
                     except BaseException as error:
@@ -210,10 +210,10 @@ def _left(until: float) -> float:
     return left
 
 
-def _begun(conn: LentConnection, job: ClaimedJob | None) -> LentConnection | None:
+def _begun(conn: LentConnection, run: Borrower | None) -> LentConnection | None:
     """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
-        return conn.begin_loan(job)
+        return conn.begin_loan(run)
     except (psycopg.Error, DatabaseUnavailable):
         conn.close()
         return None

@@ -9,7 +9,8 @@ Always true: a loan begins with the connection as it was opened: its settings, r
 cursors, without temporary tables, cursors, advisory locks and LISTEN. While the loan lasts, `commit()` and `rollback()`
 are refused, and so are these statements. A handler's object for the connection sends nothing after its loan.
 
-Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py).
+Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
+different for programs of release 0.2.0 (lasting.py).
 """
 
 import asyncio
@@ -23,13 +24,14 @@ from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.abc import PQGen
 from psycopg.generators import execute, fetch_many, send
 
+from supervisor.adapters.exactly_once import may_end_early
 from supervisor.adapters.psycopg import noting, raise_first
-from supervisor.db.connections import session_state
+from supervisor.db.connections import lasting, session_state
+from supervisor.db.connections.lasting import Borrower, LeftByRun
 from supervisor.db.connections.link import set_up, set_up_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.claims import ClaimedJob
 from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 
@@ -56,7 +58,7 @@ class _Loans:
     _own = 0  # the id of the pool's object, from the first loan on
     _borrower = 0  # the id of the handler's object, while that may send
     _holds = False  # whether the session may hold what a handler has left
-    _last_for: ClaimedJob | None = None
+    _last_for: Borrower | None = None
     is_wanted: Callable[[], bool] = bool
     """Says whether another handler waits for this connection."""
     begun_ahead = False
@@ -67,42 +69,53 @@ class _Loans:
         self._is_pooled = self.prepare_threshold is None
         self._opened = {name: getattr(self, name) for name in (*_FACTORIES, "prepare_threshold")}
         self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
+        self._left: dict[Borrower, LeftByRun] = {}
         self._reads = statement_hook.patch.on
         [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if not self._is_pooled:
             self._found = self._settings(*(yield from self._asking(session_state.settings(self._custom))))
+            undoing = [*session_state.reset(self._found, self._custom), *session_state.DISCARD]
             # A transaction of its own: a rollback of the handler must not bring the old settings back.
-            self._opening = "; ".join(["begin", *session_state.reset(self._found, self._custom), "commit", _BEGIN])
+            self._opening = "; ".join(["begin", *undoing, "commit", _BEGIN])
 
     def _settings(self, result: pq.abc.PGresult) -> dict[str, str]:
         return dict(zip(self._column(result, 0), self._column(result, 1), strict=True))
 
-    def _goes_on(self, job: ClaimedJob | None) -> bool:
-        return job is not None and job is self._last_for and session_state.lasts_for_run()
-
-    def _lend(self, job: ClaimedJob | None) -> Self:
-        """Return the object for the handler of *job*."""
-        for name, value in self._opened.items():
+    def _lend(self, run: Borrower | None) -> Self:
+        """Return the object for the handler of *run*."""
+        if self._last_for in self._left:
+            changed = {name: now for name in _FACTORIES if (now := getattr(self, name)) is not self._opened[name]}
+            self._left[self._last_for].attributes = changed | (self._twins.changes(self) if self._twins else {})
+        lent: Self = self if self._twins is None else self._twins.of(self)
+        attributes = self._opened
+        if run is not None and lasting.lasts_for_run() and self._left.setdefault(run, LeftByRun()).attributes:
+            attributes = attributes | self._left[run].attributes
+            lasting.has_lasted(run)
+        for name, value in attributes.items():
             setattr(self, name, value)
-        self._last_for = job
+        self._last_for = run
         self.watchers = [self._check]
         self._on_loan, self._holds, self.begun_ahead = True, True, False
-        lent: Self = self if self._twins is None else self._twins.of(self)
         self._own, self._borrower = id(self), id(lent)
         return lent
 
     def _check(self, statement: Any, parameters: object) -> PQGen[None] | None:
         if statement is None:
             return None
-        if ends_transaction(text := text_of(statement, self)):
+        if ends_transaction(text := text_of(statement, self)) and not self._may_end_early():
             raise psycopg.ProgrammingError(
                 f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
                 f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
             )
         if self._is_pooled:
             return noting(self, custom_settings(text, parameters), self._found)
+        if self._last_for in self._left:
+            self._left[self._last_for].custom |= custom_settings(text, parameters)
         return None
+
+    def _may_end_early(self) -> bool:
+        return self._last_for is not None and may_end_early(self._last_for.job.kind)
 
     @property
     def _is_returned(self) -> bool:
@@ -117,7 +130,7 @@ class _Loans:
                 "other jobs use it now. Move the statement into the block, or open a connection of your own"
             )
         if self._on_loan:
-            if self.pgconn.transaction_status == _IDLE:
+            if self.pgconn.transaction_status == _IDLE and not self._may_end_early():
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
@@ -141,22 +154,37 @@ class _Loans:
     def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
-    def _beginning(self, job: ClaimedJob | None) -> PQGen[None]:
-        if self._is_pooled or self._goes_on(job):
+    def _beginning(self, run: Borrower | None) -> PQGen[None]:
+        if self._is_pooled:
             # A transaction of its own: the handler may want to send SET TRANSACTION first.
             results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
-            if self._is_pooled:
-                self._found = self._settings(results[1])
-            elif job and (self._settings(results[1]) != self._found or self._opened["prepare_threshold"] is None):
-                session_state.has_lasted(job.kind)
+            self._found = self._settings(results[1])
         else:
-            results = yield from self._asking(self._opening)
+            results = yield from self._resuming(run) if self._left else self._asking(self._opening)
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
+    def _resuming(self, run: Borrower | None) -> PQGen[_Results]:
+        """Begin a loan in a session that still has what earlier blocks have left."""
+        left = self._left = lasting.going_on(self._left)
+        if not left:
+            return (yield from self._asking(*session_state.LET_GO, self._opening))
+        last = left[self._last_for] if self._last_for in left else LeftByRun()
+        wanted = left[run].settings if run in left else self._found
+        change = () if run is self._last_for and run in left else session_state.reset(wanted, self._custom)
+        asked = (session_state.settings(self._custom | last.custom), session_state.LEFTOVERS, session_state.UNLOCKS)
+        _, settings, objects, locks, *rest = yield from self._asking("begin", *asked, *change, "commit", _BEGIN)
+        last.settings = {name: one for name, one in self._settings(settings).items() if one or name not in last.custom}
+        if run in left and (left[run].settings != self._found or objects.ntuples or locks.ntuples):
+            lasting.has_lasted(run)
+        return rest
+
     def _closing(self) -> list[str]:
         """What follows the end of the transaction, in its round trip: afterwards a pooler gives the session away."""
-        return [*session_state.LET_GO, *(session_state.restore(self._found) if self._is_pooled else ())]
+        self._left = self._left and lasting.going_on(self._left)
+        if self._is_pooled:
+            return [*session_state.LET_GO, *session_state.restore(self._found), *session_state.DISCARD]
+        return [session_state.HAD_TABLES] if self._left else [*session_state.LET_GO]
 
     def _closed_by(self, results: _Results) -> None:
         """Take the answers from those of `_closing` on. If one is an error, the end of the session does the rest."""
@@ -173,9 +201,10 @@ class _Loans:
         yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text.decode())
 
     def _in_one_text(self, last: str) -> PQGen[None]:
+        closing = self._closing()
         # Behind a pooler, other clients must get the session between two transactions.
-        ahead = not self._is_pooled and self.is_wanted()
-        results = yield from self._sending(last, "commit", *self._closing(), self._opening if ahead else "")
+        ahead = not self._is_pooled and not self._left and self.is_wanted()
+        results = yield from self._sending(last, "commit", *closing, self._opening if ahead else "")
         raise_first(self, results[:2])
         self._closed_by(results[2:])
         if ahead and _accepts_writes(results):
@@ -256,7 +285,7 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         async with self.lock:
             await wait_or_close(self, gen)
 
-    async def begin_loan(self, patience_s: float, job: ClaimedJob | None) -> Self:
+    async def begin_loan(self, patience_s: float, run: Borrower | None) -> Self:
         """Begin the transaction of a handler, and return the handler's object.
 
         If this is cancelled, or takes longer than *patience_s*, it hangs up.
@@ -267,10 +296,10 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
         if not self.begun_ahead:
             limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
             try:
-                await self._run(self._beginning(job))
+                await self._run(self._beginning(run))
             finally:
                 limit.cancel()
-        return self._lend(job)
+        return self._lend(run)
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
@@ -316,10 +345,10 @@ class LentConnection(_Loans, ServerConnection):
         with self.lock:
             self.wait(gen)
 
-    def begin_loan(self, job: ClaimedJob | None) -> Self:
+    def begin_loan(self, run: Borrower | None) -> Self:
         """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
-        self._run(self._beginning(job))
-        return self._lend(job)
+        self._run(self._beginning(run))
+        return self._lend(run)
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
         """Run *last*, and commit unless it fails."""

@@ -2,10 +2,11 @@
 
     a session of our own    each loan begins with the settings that the session had when it was opened
     behind a pooler         each loan ends with the settings that it has found, before the pooler gets the session back
+    the caller's session    each block ends like that too, but the caller's own cursors, tables and locks stay
 
-Locks of the session and LISTEN end with the loan in both cases, because they would hold up others.
+Locks of the session and LISTEN end with the loan in all cases, because they would hold up others.
 
-Elsewhere: when these statements are sent (lent_connection.py); the same for a savepoint (db/queries/commits.py).
+Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py).
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,30 +14,39 @@ from typing import Final
 
 from psycopg.sql import quote
 
-from supervisor import compatibility
+HAD_TABLES: Final = "select pg_my_temp_schema() <> 0"
+"""Asks whether the session has had temporary tables."""
+LET_GO: Final = (f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *")
+DISCARD: Final = ("close all", "discard temp")
 
-LET_GO: Final = ("select pg_my_temp_schema() <> 0, pg_advisory_unlock_all()", "unlisten *")
-"""Its first answer says whether the session has had temporary tables."""
+LEFTOVERS: Final = """
+select 'close ' || quote_ident(c.name) from pg_catalog.pg_cursors c where c.name <> ''
+union all
+select 'unlisten ' || quote_ident(channel) from pg_listening_channels() as channel
+union all
+select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
+  from pg_catalog.pg_depend d, pg_identify_object(d.classid, d.objid, 0) o
+ where pg_my_temp_schema() <> 0 and d.refclassid = 'pg_namespace'::regclass and d.refobjid = pg_my_temp_schema()
+   and o.type in ('table', 'view', 'sequence', 'type', 'function', 'procedure')
+   and not exists (select from pg_catalog.pg_depend part
+                    where (part.classid, part.objid, part.objsubid, part.deptype) = (d.classid, d.objid, 0, 'i'))
+"""
+"""Asks for the statements that would end each cursor, LISTEN and temporary object."""
 
-VALUE: Final = "case when value <> '' or strpos(name, '.') = 0 then value end"
-"""What restores the setting `name` to `value`. An extension that was loaded since would refuse an empty text."""
+UNLOCKS: Final = """
+select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
+       || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
+                          else l.classid::integer || ', ' || l.objid::integer end || ')'
+  from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
+"""
+"""Asks for those that would end each advisory lock."""
 
-_CLEAR: Final = ("reset session authorization", "reset role", "close all", "discard temp")
+_USER: Final = "session_authorization"
 _CHANGED: Final = """
 from pg_catalog.pg_settings
 where source = 'session' and (context = 'user' or has_parameter_privilege(session_user, name, 'set'))
   and name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 """
-
-
-def lasts_for_run() -> bool:
-    """Whether the next block of a run finds the session as the last one has left it."""
-    return compatibility.is_kept("session_state")
-
-
-def has_lasted(kind: str) -> None:
-    """A handler of *kind* has got a session with something that its last block has left."""
-    compatibility.keeps("session_state", kind)
 
 
 def setters(*, always: bool) -> str:
@@ -52,23 +62,29 @@ def settings(custom: Iterable[str]) -> str:
     select name, setting {_CHANGED}
     union all select name, coalesce(current_setting(name, true), '') from unnest({_array(custom)}) as name
                where 'NO_SHOW_ALL' = any (pg_settings_get_flags(name)) is not false
+    union all select '{_USER}', session_user::text
     union all select 'role', current_setting('role') where current_setting('role') <> 'none'
     """
 
 
 def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     """Gives a session of our own the settings *opened* again."""
-    unset = {name for name in custom if opened.get(name) == ""}
+    unset = {_USER, *(name for name in custom if opened.get(name) == "")}
     calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in opened.items() if name not in unset]
-    return [*_CLEAR, "reset all", f"select {', '.join(calls)}"]
+    return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
-def restore(found: Mapping[str, str]) -> list[str]:
-    """Gives a pooler's session the settings *found* again. `reset all` would take custom ones of the pooler away."""
+def restore(found: Mapping[str, str], *, local: bool = False) -> list[str]:
+    """Gives another's session the settings *found* again: with *local*, until the end of its transaction.
+
+    `reset all` would take its custom settings away.
+    """
+    # An extension that was loaded since would refuse an empty text.
+    value = "case when value <> '' or strpos(name, '.') = 0 then value end"
     return [
-        *_CLEAR,
-        f"select set_config(name, null, false) {_CHANGED} and name <> all ({_array(found)})",
-        f"select set_config(name, {VALUE}, false) from unnest({_array(found)}, {_array(found.values())})"
+        f"select set_config('{_USER}', {quote(found[_USER])}, {local}), set_config('role', 'none', {local})",
+        f"select set_config(name, null, {local}) {_CHANGED} and name <> all ({_array(found)})",
+        f"select set_config(name, {value}, {local}) from unnest({_array(found)}, {_array(found.values())})"
         " as s (name, value) where current_setting(name, true) <> value",
     ]
 

@@ -6,17 +6,18 @@ As at a commit, deferred constraints are checked. The block's settings, cursors,
 the session end, because a worker resets its connection too. Other locks cannot end: PostgreSQL frees them only with the
 whole transaction.
 
-Elsewhere: the caller (inline/savepoints.py).
+Elsewhere: the caller (inline/savepoints.py); the statements for the session (db/connections/session_state.py).
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.operation import Block, Statement
 from supervisor.db.connections import session_state
+from supervisor.db.connections.lasting import lasts_for_run
+from supervisor.db.connections.session_state import LEFTOVERS, UNLOCKS
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -26,48 +27,6 @@ if TYPE_CHECKING:
 _NEVER_COMMIT: Final = """
 declare supervisor_never_commit cursor with hold for
 select ('COMMIT is refused: this job runs in a transaction that is not its own' || left(random()::text, 0))::integer
-"""
-
-_LEFTOVERS: Final = """
-select 'close ' || quote_ident(c.name) from pg_catalog.pg_cursors c where c.name <> ''
-union all
-select 'unlisten ' || quote_ident(channel) from pg_listening_channels() as channel
-union all
-select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
-  from pg_catalog.pg_depend d, pg_identify_object(d.classid, d.objid, 0) o
- where pg_my_temp_schema() <> 0 and d.refclassid = 'pg_namespace'::regclass and d.refobjid = pg_my_temp_schema()
-   and o.type in ('table', 'view', 'sequence', 'type', 'function', 'procedure')
-   and not exists (select from pg_catalog.pg_depend part
-                    where (part.classid, part.objid, part.objsubid, part.deptype) = (d.classid, d.objid, 0, 'i'))
-"""
-
-_UNLOCKS: Final = """
-select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
-       || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
-                          else l.classid::integer || ', ' || l.objid::integer end || ')'
-  from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
-"""
-
-# The user and the role come first: they decide who may set the others.
-_SETTINGS: Final = """
-select json_object_agg(n.name, coalesce(current_setting(n.name, true), ''))::text,
-       exists (select from pg_catalog.pg_trigger t where t.tgdeferrable)
-  from unnest(array['session_authorization', 'role']
-              || array(select s.name from pg_catalog.pg_settings s where s.context in ('user', 'superuser'))
-              || string_to_array(%s::text, ' ')) as n (name)
-"""
-
-_RESTORE: Final = f"""
-select set_config(s.name, {session_state.VALUE}, true)
-  from json_each_text(%s::text::json) s (name, value)
- where current_setting(s.name, true) <> s.value
-"""
-
-_RESTORE_SESSION: Final = f"""
-select set_config(s.name, {session_state.VALUE}, false)
-  from json_each_text(%s::text::json) s (name, value)
- where current_setting(s.name, true) <> s.value
-   and s.name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
 """
 
 # No statement puts constraints back into their initial mode, so those that begin as immediate are named.
@@ -138,40 +97,45 @@ def setters() -> Operation[list[str]]:
 
 def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
     """Note the state of the session. PostgreSQL does not list settings such as `app.tenant`: *custom* names them."""
-    [(settings, defers)] = yield Statement(_SETTINGS, (" ".join(custom),))
+    settings = {row[0]: row[1] for row in (yield Statement(session_state.settings(custom)))}
+    [(defers,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
     sound = not defers or (yield from commit_problem()) is None
-    leftovers = {row[0] for row in (yield Statement(_LEFTOVERS))}
-    return BeforeBlock(json.loads(settings), leftovers, {row[0] for row in (yield Statement(_UNLOCKS))}, sound)
+    return BeforeBlock(settings, (yield from _listed(LEFTOVERS)), (yield from _listed(UNLOCKS)), sound)
 
 
 def as_at_commit(before: BeforeBlock) -> Operation[None]:
     """End a block. Raises what its commit would raise."""
     if before.sound:
         yield from _check()
-    yield from _reset(before, _RESTORE)
+    yield from _reset(before, local=True)
 
 
 def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]:
     """Reset the session after a block that was a real transaction. A pooler has given it away by then."""
     [(is_own,)] = yield own_session
     if is_own:
-        yield from _reset(before, _RESTORE_SESSION)
+        yield from _reset(before, local=False)
 
 
 def unlock(before: BeforeBlock) -> Operation[None]:
     """End the advisory locks of the session that a block has taken. They outlast a rollback too."""
+    if lasts_for_run():
+        return
     kept = set(before.unlocks)
-    while left := {row[0] for row in (yield Statement(_UNLOCKS))} - kept:  # a lock may be held several times
+    while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
         for one in left:
             [(was_held,)] = yield Statement(one)
             if not was_held:  # it is a lock of the transaction
                 kept.add(one)
 
 
-def _reset(before: BeforeBlock, restore: str) -> Operation[None]:
-    if session_state.lasts_for_run():
+def _reset(before: BeforeBlock, *, local: bool) -> Operation[None]:
+    if lasts_for_run():
         return
-    for (ending,) in (yield Statement(_LEFTOVERS)):
-        if ending not in before.leftovers:
-            yield Statement(ending)
-    yield Statement(restore, (json.dumps(before.settings),))
+    endings = sorted((yield from _listed(LEFTOVERS)) - before.leftovers)  # a cursor is closed before its table goes
+    for text in (*endings, *session_state.restore(before.settings, local=local)):
+        yield Statement(text)
+
+
+def _listed(question: str) -> Operation[set[str]]:
+    return {row[0] for row in (yield Statement(question))}
