@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from supervisor.adapters.exactly_once import may_end_early
@@ -122,7 +123,7 @@ class Savepoints:
     def _begin(self) -> Operation[BeforeBlock]:
         if self._of_functions is None:
             sources = yield from commits_sql.setters()
-            self._of_functions = {name for source in sources for name in custom_settings(source)}
+            self._of_functions = {name for source in sources for name in _settings_in(source)}
         return (yield from commits_sql.note(self._of_functions))
 
     def _end(self, before: BeforeBlock) -> Operation[None]:
@@ -131,6 +132,12 @@ class Savepoints:
         except Exception as error:
             self.refused = error
             raise
+
+
+@lru_cache(4096)
+def _settings_in(source: str) -> tuple[str, ...]:
+    """The custom settings that a function sets. Each drain of a test suite meets the same functions."""
+    return tuple(custom_settings(source))
 
 
 @contextmanager

@@ -28,7 +28,7 @@ from tests.support.database import Database
 from tests.support.servers import Servers
 from tests.upgrade.releases import previous
 
-_SAID_EVERY = 1000
+_SAID_EVERY = 100
 _RANDOM_CUTS = 4
 """How many jobs with random cuts a program gets, beside those with each cut, when it is looked at closely."""
 
@@ -36,6 +36,7 @@ _RANDOM_CUTS = 4
 def _asked():
     words = argparse.ArgumentParser(prog="python -m tests.durable", description=__doc__)
     words.add_argument("--programs", type=int, default=300)
+    words.add_argument("--first", type=int, default=0, help="the number of the first one: give each process a range")
     words.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--only", type=int, nargs="+", help="only the programs of these numbers, cut at every point")
     words.add_argument("--everywhere", type=int, default=101, help="one of so many is cut at every point; 0: none")
@@ -60,20 +61,18 @@ def main() -> int:
     warnings.filterwarnings("ignore", "coroutine .* was never awaited")
     threading.excepthook = lambda _: None  # a thread that fails leaves no value, so its program is wrong
     proc.adopt_orphans()
-    numbers = asked.only or range(asked.programs)
-    programs = {number: generate(asked.seed, number, previous=asked.previous) for number in numbers}
+    numbers = asked.only or range(asked.first, asked.first + asked.programs)
     if not (asked.unvaried or asked.previous):
-        programs = {number: varied(program, asked.seed, number) for number, program in programs.items()}
         wrap_threads()
     servers, began = Servers(), time.monotonic()
     try:
         server = servers.get(asked.pg)
         drained = Drained(Database.create(server), asked.hangs_s, previous=asked.previous)
-        figures = _served(asked, programs, server) if asked.service else _drained(asked, programs, drained)
+        figures = _served(asked, numbers, server) if asked.service else _drained(asked, numbers, drained)
         print(f"{figures.text()}\ntook      {time.monotonic() - began:.0f} s", flush=True)
         for verdicts in (figures.wrong, figures.refused):
             for number, verdict in list(verdicts.items())[: asked.show]:
-                smallest = _smallest(programs[number], verdict, drained, asked.shrink_s)
+                smallest = _smallest(_program(asked, number), verdict, drained, asked.shrink_s)
                 print(f"\n---- --seed {asked.seed} --only {number}\n{smallest.text()}", flush=True)
         drained.close()
     finally:
@@ -81,21 +80,29 @@ def main() -> int:
     return 0 if figures.good else 1
 
 
-def _drained(asked, programs, drained):
-    figures = Figures()
-    for number, program in programs.items():
-        rng, text = random.Random(f"cuts {asked.seed} {number}"), source(program)
+def _program(asked, number):
+    program = generate(asked.seed, number, previous=asked.previous)
+    return program if asked.unvaried or asked.previous else varied(program, asked.seed, number)
+
+
+def _drained(asked, numbers, drained):
+    figures, began = Figures(), time.monotonic()
+    for number in numbers:
+        rng, text = random.Random(f"cuts {asked.seed} {number}"), source(_program(asked, number))
         jobs = [drained.run(text, Cuts.random(rng))]
         if asked.everywhere and (asked.only or number % asked.everywhere == 0):
             jobs += drained.everywhere(text, rng)
         figures.add(number, map(judge, jobs))
-        if number in figures.wrong or figures.programs % _SAID_EVERY == 0:
-            print(f"after {figures.programs}: wrong {list(figures.wrong)}", file=sys.stderr, flush=True)
+        if verdict := figures.wrong.get(number) or figures.refused.get(number):  # a long run may be ended early
+            print(f"---- --seed {asked.seed} --only {number}\n{verdict.text()}", file=sys.stderr, flush=True)
+        if verdict or figures.programs % _SAID_EVERY == 0:
+            found = f"wrong {list(figures.wrong)}, refused {list(figures.refused)}"
+            print(f"after {figures.programs} in {time.monotonic() - began:.0f} s: {found}", file=sys.stderr, flush=True)
     return figures
 
 
-def _served(asked, programs, server):
-    sources = {number: source(program) for number, program in programs.items()}
+def _served(asked, numbers, server):
+    sources = {number: source(_program(asked, number)) for number in numbers}
     jobs, faults = serve(Database.create(server), sources, random.Random(asked.seed), previous=asked.previous)
     figures = Figures(faults=faults)
     for number, job in jobs.items():

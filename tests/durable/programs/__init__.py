@@ -1,6 +1,7 @@
 """Random handlers, each run once in memory and once durably: effects and result must be equal.
 
 python -m tests.durable --programs 20000 --seed 1               without a service
+python -m tests.durable --programs 5000 --seed 1 --first 15000  the last quarter of these
 python -m tests.durable --programs 1000 --seed 1 --service      on a service whose workers are killed
 python -m tests.durable --programs 200 --seed 1 --previous      against the published release
 

@@ -16,11 +16,12 @@ from typing import NamedTuple
 
 import psycopg
 
-from supervisor import adapters, cancel_jobs, enqueue_many, retry_jobs, signal
+from supervisor import adapters, cancel_jobs, retry_jobs, signal
 from supervisor.db.queries import testing as testing_sql
+from supervisor.model.handler import registry
 from supervisor.testing.deaths import DeathPlan, MortalRuns
 from tests.durable.programs import world
-from tests.durable.programs.handlers import job_of
+from tests.durable.programs.handlers import add, job_of
 from tests.durable.programs.judge import Observed
 
 try:
@@ -35,6 +36,7 @@ _FIND_AFTER_S = 20.0
 _AHEAD_S = 86_400.0
 _MOST_RUNS = 200
 _VACUUM_EVERY = 200
+_WRITTEN = "select string_agg(relid::regclass::text, ', ') from pg_stat_user_tables where pg_relation_size(relid) > 0"
 
 
 class Cuts(NamedTuple):
@@ -110,7 +112,8 @@ class Drained:
     def _run(self, source, cuts):
         number = next(self._trials)
         if number % _VACUUM_EVERY == 0:
-            self._db.execute("vacuum supervisor.job, supervisor.step, supervisor.gated, supervisor.gate_note")
+            [(tables,)] = self._db.rows(_WRITTEN)
+            self._db.execute(f"vacuum {tables}")
         name = f"trial {number}"
         ledger = world.ledgers[name] = world.Ledger()
         trial = _Trial(self._async if cuts.awaited else self._plain, self._loop, name, cuts)
@@ -146,6 +149,8 @@ class _DrainingRuns(MortalRuns):
     """Its attribute `drains` says whether the worker has been told to stop."""
 
     def offers(self, job):
+        if "versioned" in job.kind:
+            registry()[job.kind].version = job.token
         offers = super().offers(job)
         if job.id == self.job_id:
             offers.steps.draining = self.drains
@@ -192,7 +197,7 @@ class _Trial:
 
     def run(self, new_job, ledger, job):
         self._send("early")
-        [(job_id, _)] = self.do(enqueue_many(self.conn, [new_job]))
+        job_id = add(self.conn, new_job, self.do)
         runs = _DrainingRuns(self.conn, self._adapter, _SCHEMA, self._plan)
         runs.drains = lambda: bool(self._drains) and _calls(ledger.events()) >= self._drains[0]
         runs.job_id = job_id
@@ -259,7 +264,6 @@ class _Trial:
 
 def _declare_follow_up(kind):
     from supervisor.db.queries import follow_ups  # release 0.2.0 has none
-    from supervisor.model.handler import registry
 
     yield follow_ups.declare(_SCHEMA, {kind: registry()[kind].follow_up})
 

@@ -1,5 +1,6 @@
 """The handlers that run a program as a job."""
 
+import os
 from itertools import product
 
 import supervisor
@@ -9,14 +10,24 @@ from tests.durable.programs.tree import ways_of
 from tests.durable.programs.world import Boom, World, ledger_of, mix
 
 _OPTIONS = {"result_for": 86_400, "max_attempts": 5, "max_crashes": 1000}
-_OF_HANDLER = ("edited", "strict", "undone")
+_OF_HANDLER = ("edited", "strict", "undone", "versioned")
 """The ways that need a handler of their own."""
+VERSION = "TEST_PROGRAMS_VERSION"
+"""The variable with the version of the handlers that have one."""
 
 
 def job_of(source, trial, short_s, find_after_s):
     kind = _kind("async" if source.startswith("async") else "plain", ways_of(source))
     arguments = {"source": source, "trial": trial, "short_s": short_s, "find_after_s": find_after_s}
-    return NewJob(kind, arguments, max_attempts=_OPTIONS["max_attempts"], max_crashes=_OPTIONS["max_crashes"])
+    limits = {name: _OPTIONS[name] for name in ("max_attempts", "max_crashes")}
+    return NewJob(kind, arguments, unique_key=trial if "keyed" in ways_of(source) else None, **limits)
+
+
+def add(conn, job, do=lambda answer: answer):
+    """Add *job*, and return its id. *do* awaits the answer of an async connection."""
+    if job.unique_key is None:
+        return do(supervisor.enqueue_many(conn, [job]))[0].id
+    return do(supervisor.send_or_start(conn, job, "start", 0)).id
 
 
 def _kind(colour, ways):
@@ -38,9 +49,19 @@ if hasattr(Job, "spawn"):
             job.undo(steps[0], world.undo, steps[0].value)
 
     for ways in product(*((None, way) for way in _OF_HANDLER)):
-        _declare(ways, replay="strict" if "strict" in ways else None, when_dead=undo_one if "undone" in ways else None)
+        _declare(
+            ways,
+            replay="strict" if "strict" in ways else None,
+            when_dead=undo_one if "undone" in ways else None,
+            version=int(os.environ.get(VERSION, "1")) if "versioned" in ways else None,
+        )
 else:
     _declare(())
+
+
+@handler("program.heir", max_crashes=1000)
+async def heir() -> None:
+    """Is started by a message that a keyed program has left."""
 
 
 @handler("program.child")

@@ -144,7 +144,7 @@ class _OracleWorld(_InMemory):
 class _Job(patient.PatientJob):
     """Stands for `job` in an async program. *seen* is None under the real asyncio, where waits take time."""
 
-    token = 1
+    token = version = 1
 
     def __init__(self, seen):
         self.rows = []

@@ -14,11 +14,12 @@ import tempfile
 import time
 from collections import Counter, defaultdict
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 
-from supervisor import cancel_jobs, enqueue_many, result_of, retry_jobs, signal
+from supervisor import cancel_jobs, result_of, retry_jobs, signal
 from tests.durable.programs import world
-from tests.durable.programs.handlers import job_of
+from tests.durable.programs.handlers import VERSION, add, job_of
 from tests.durable.programs.judge import Observed
 from tests.support.service import Service
 
@@ -57,7 +58,7 @@ class Batch:
         self._unsent += [(time.monotonic() + random.uniform(0, 1.5), trial, name) for name in world.LATE_SIGNALS]
         with conn.transaction():
             signal(conn, f"{trial} early", "early")
-            [(job, _)] = enqueue_many(conn, [job_of(source, trial, _SHORT_S, self._find_after_s)])
+            job = add(conn, job_of(source, trial, _SHORT_S, self._find_after_s))
             self._added[job] = number, source, trial
 
     def send_signals(self, conn, *, early=False):
@@ -157,12 +158,13 @@ class _Faults:
         self._db = db
         self._rng = rng
         self._kills = {}
+        self._versions = count(1)
         self.service = self._service()
 
     def _service(self):
         return Service(
             self._db, handlers=HANDLERS, root=Path.cwd(), processes=2, concurrency=10, retry_base_s=0.02,
-            retry_cap_s=0.2, restart_budget=10_000,
+            retry_cap_s=0.2, restart_budget=10_000, env={VERSION: str(next(self._versions))},
         )  # fmt: skip
 
     def start(self):

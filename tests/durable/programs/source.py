@@ -65,7 +65,12 @@ class _Writer:
 
     def program(self, program):
         with self.suite(f"{self.async_}def program(job, w, round, x):"):
+            if "keyed" in self.ways:
+                with self.suite("if not round:"):
+                    self.line(f'x = mix(x, {self.await_}job.receive("start"))')
+            self.by_version()
             self.block(program.body, _At(counters=("round",) * bool(program.restarts)))
+            self.by_version()
             if program.restarts:
                 with self.suite(f"if round < {program.restarts}:"):
                     self.line("job.restart(**w.arguments, round=round + 1, x=x)")
@@ -75,6 +80,12 @@ class _Writer:
         if self.ways:
             self.line(f"# ways: {' '.join(self.ways)}")
         return "\n".join(self.lines) + "\n"
+
+    def by_version(self):
+        """Once a step is stored, all runs of a round must see the same version."""
+        if "versioned" in self.ways:
+            self.line(f'{self.await_}job.step(f"of version {{job.version}}", int)')
+            self.line('w.saw(f"version.{round}", job.version)')
 
     def line(self, text):
         self.lines.append("    " * self.depth + text)

@@ -7,6 +7,8 @@ items       each call names its item, and pools get their items in another order
 undone      it gives up at its end, a follow-up undoes one step, and it is retried
 edited      comments change between its runs
 wrapped     a neighbour wraps its threads and tasks
+versioned   the version of its handler rises between its runs, and `job.version` chooses steps
+keyed       `send_or_start` adds its job, and sends its messages
 """
 
 import random
@@ -28,7 +30,10 @@ def varied(program: Program, seed: int, number: int) -> Program:
     if "undone" in ways:
         body, restarts = (Node("step", 0), *_repeatable(body)), 0
     plain = program.plain or ("explicit" in ways and rng.random() < 0.2)  # threads can race only through `job`
-    made = Program(_changed(body, ways, rng), plain, restarts, tuple(sorted(ways)))
+    body = _changed(body, ways, rng)
+    if "undone" not in ways:
+        ways |= {way for way in ("versioned", "keyed") if rng.random() < 0.15}
+    made = Program(body, plain, restarts, tuple(sorted(ways)))
     assert is_defined(made), (seed, number)
     return made
 

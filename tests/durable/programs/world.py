@@ -102,9 +102,14 @@ class Sender:
     """Sends the next two messages of each topic for which a job waits in vain. Release 0.2.0 has no table of them."""
 
     ASKED = """
-        select distinct s.job_id, s.name from supervisor.step s
+        select distinct s.job_id, s.name, j.payload ->> 'source' ~ '# ways:.* keyed'
+          from supervisor.step s left join supervisor.job j on j.id = s.job_id
          where s.kind = 'message' and s.state = 'waiting'
            and (s.job_id, s.name) not in (select job_id, topic from supervisor.message where not taken)"""
+    BY_ID = "select 1 where supervisor.try_send(%s, %s, %s) is null"
+    BY_KEY = """
+        with living as materialized (select payload ->> 'trial' as key from supervisor.job where id = %s for key share)
+        select 1 from living, supervisor.send_or_start('program.heir', living.key, %s, %s)"""
 
     def __init__(self):
         self._sent = Counter()
@@ -112,10 +117,10 @@ class Sender:
     def answer(self, rows):
         """*rows* runs a statement and returns its rows. Returns whether any job had waited."""
         asked = rows(self.ASKED) if hasattr(Job, "receive") else []
-        for job, topic in asked:
+        for job, topic, keyed in asked:
             for _ in range(2):
-                [(refusal,)] = rows("select supervisor.try_send(%s, %s, %s)", job, topic, str(self._sent[job, topic]))
-                self._sent[job, topic] += refusal is None
+                sent = rows(self.BY_KEY if keyed else self.BY_ID, job, topic, str(self._sent[job, topic]))
+                self._sent[job, topic] += len(sent)
         return bool(asked)
 
 
