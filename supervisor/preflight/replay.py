@@ -187,7 +187,7 @@ def _comes_after(stored: StoredStep, call: Call) -> bool:
         return False
     if stored.origin is None:
         return True
-    branch = Origin.read(stored.origin).branch
+    branch = Origin.of(stored).branch
     return call.lineage.name in lineages_of(branch) or call.branch.tree.holder(branch) is None
 
 

@@ -5,10 +5,8 @@ Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from copy import copy
 from dataclasses import dataclass, field
-from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from supervisor.db.queries.steps import StepNote
 from supervisor.durable import host
@@ -20,6 +18,7 @@ from supervisor.durable.inferred.root import InferredRoot
 from supervisor.durable.root import Root
 from supervisor.model.handler import Handler
 from supervisor.model.job import JobTransaction, Lend
+from supervisor.patches import sync_to_async
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
@@ -65,11 +64,7 @@ class Offers:
 
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
         """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
-        if type(function).__name__ != "SyncToAsync":
-            return None
-        like: Any = copy(function)
-        like.func = partial(around, like.func)
-        return cast("Callable[..., Any]", like)
+        return sync_to_async.surrounded(function, around)
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
         """A block in which a step is traced."""

@@ -13,9 +13,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from supervisor.durable.inferred.error_texts import from_text
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.values.stored_classes import callers_variables
-from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode, from_text
+from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode
 from supervisor.model.backoff import Backoff
 from supervisor.model.needs import says_away
 from supervisor.model.outcome import Outcome
@@ -38,7 +39,7 @@ def again(error):
     text = encode(error)
     assert len(text) <= MAX_BYTES
     assert text.isascii()
-    return decode(text, refuse)
+    return decode(text, refuse, from_text)
 
 
 def refused():

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import threading
 import time
 from collections.abc import Awaitable, Sequence
 from functools import cached_property
@@ -39,7 +38,6 @@ from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent,
 from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
-from supervisor.durable.journal.numbered import refuse_under_time_limit
 from supervisor.durable.journal.versions import code_of_version, version_of
 from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidStep
@@ -169,11 +167,7 @@ class Conductor:
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* where the conductor runs, while the calling thread waits."""
-        self.tree.asking.add(me := threading.get_ident())
-        try:
-            return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
-        finally:
-            self.tree.asking.discard(me)
+        return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
 
     @property
     def quiet(self) -> bool:
@@ -512,5 +506,3 @@ class Conductor:
             identity["key"] = self.keys.take(call.stored)
         elif self.store.skips_time and (call.until or call.for_s):
             identity["due"] = call.until.timestamp() if call.until else self.journal.now() + (call.for_s or 0)
-        if self.journal.has_numbered_left and not self.journal.begun_by_0_2:
-            refuse_under_time_limit(call, self.waits.timers)

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal.call import CANCELLED, Call, Unsure
-from supervisor.durable.journal.origin import FORGOTTEN, Origin
+from supervisor.durable.journal.origin import Origin
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.conductor import Conductor
@@ -144,7 +144,7 @@ def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
     """Whether both are for different items of one loop or pool. A parent may answer an error under any item."""
     if call.item is None or str(call.item) == entry.item:
         return False
-    branch = Origin.read(call.stored.origin or FORGOTTEN).branch
+    branch = Origin.of(call.stored).branch
     for one, other in zip(branch.split("/"), entry.origin.branch.split("/"), strict=False):
         if one != other:
             return re.split("[~#]", one)[0] == re.split("[~#]", other)[0]

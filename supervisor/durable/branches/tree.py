@@ -90,8 +90,6 @@ class Branch:
     """By what others have waited for that error. The branches of one `wait_all` or task group share this."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
-    knows_job = False
-    """Whether its function is an inner one, or has the `Job` among its arguments."""
     serves = False
     """Whether a library has started it, and it makes calls of a series (inferred/series.py)."""
     is_stranger = False
@@ -132,8 +130,8 @@ class Branch:
 
     @property
     def belongs(self) -> bool:
-        """Whether it ends with the run. One that knows nothing of the job may be meant to serve other jobs too."""
-        return self.durable or (self.own and (self.knows_job or self.is_awaited))
+        """Whether it ends with the run."""
+        return self.durable
 
     def becomes_durable(self) -> None:
         """Note that it has asked for a step or a wait."""
@@ -183,8 +181,6 @@ class Tree:
         """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
         self.asking: set[int] = set()
         """The threads that wait for the conductor. They rest only once it has their call."""
-        self.threads: dict[Future[Any], Call] = {}
-        """What the functions of steps have given to pools of threads."""
         self.spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
     def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True, ordinal: int = 0) -> Branch:
@@ -218,8 +214,8 @@ class Tree:
 
     @property
     def has_cut_threads(self) -> bool:
-        """Whether a thread works for a step that was cut short. The threads of other steps are meant to stay."""
-        return bool(self.threads) and any(call.was_cut_short for call in list(self.threads.values()))
+        """Whether a thread is known to work for a step that was cut short."""
+        return False
 
     @property
     def in_handler(self) -> bool:

@@ -152,11 +152,8 @@ class StepCaller:
     def error_of(self, call: Call) -> BaseException:
         """What the failed *call* raises: the error itself in the run in which it happened, later one like it."""
         if call.error is None:
-            step, refuse = call.stored, partial(self.refuse, call.label)
-            if step.value is None:
-                call.error = stored_errors.from_text(step.last_error or "", refuse)
-            else:
-                call.error = stored_errors.decode(step.value, refuse)
+            refuse = partial(self.refuse, call.label)
+            call.error = stored_errors.decode(call.stored.value or refuse(stored_errors.ONLY_TEXT), refuse)
         return call.error
 
     def made_anew(self, retried: list[Call]) -> list[Call]:

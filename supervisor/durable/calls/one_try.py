@@ -19,13 +19,14 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import none_for_cursor
 from supervisor.db.connections.cancelling import cancelled_when
-from supervisor.durable.calls.transaction import StepBlock, Writes
+from supervisor.durable.calls.transaction import StepBlock, Writes, awaiting, blocking
 from supervisor.errors import InvalidStep
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import Found
 
 if TYPE_CHECKING:
     from supervisor.db.queries.steps import StoredStep
+    from supervisor.durable.journal.call import Procedure
 
 QUERY_CANCELED: Final = "57014"
 
@@ -51,11 +52,7 @@ class Try(Writes):
             if self.waits:
                 self.roll_back(error)
             raise
-        if self.waits and self.finds and value is None:
-            self.roll_back(LookupError())
-        elif self.waits:
-            self.commit(partial(self._row_of, value))
-        return value
+        return blocking(self._end(value)) if self.waits else value
 
     async def awaited(self, work: Awaitable[Any]) -> Any:
         """Await what a function has returned."""
@@ -70,10 +67,13 @@ class Try(Writes):
             if self.waits:
                 await self.roll_back(error)
             raise
-        if self.waits and self.finds and value is None:
-            await self.roll_back(LookupError())
-        elif self.waits:
-            await self.commit_async(partial(self._row_of, value))
+        return await awaiting(self._end(value)) if self.waits else value
+
+    def _end(self, value: object) -> Procedure:
+        if self.finds and value is None:
+            yield self.roll_back(LookupError())
+        else:
+            yield from self.commit(partial(self._row_of, value))
         return value
 
     def of_async(self, function: Callable[..., Any], *args: Any) -> Any:
@@ -98,7 +98,7 @@ class Try(Writes):
     def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         with StepBlock(self) as conn, self._in_time():
             left_s = self.call.limit_at - time.monotonic()
-            with cancelled_when(conn, self._is_late, after_s=left_s) if left_s < float("inf") else nullcontext():
+            with cancelled_when(conn, self.call.is_late, after_s=left_s) if left_s < float("inf") else nullcontext():
                 return none_for_cursor(function(conn, *args))
 
     async def _with_async(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
@@ -106,16 +106,13 @@ class Try(Writes):
             with self._in_time():
                 return none_for_cursor(await function(conn, *args))
 
-    def _is_late(self) -> bool:
-        return time.monotonic() >= self.call.limit_at
-
     @contextmanager
     def _in_time(self) -> Iterator[None]:
         """A function that ends after its time limit is not committed."""
         try:
             yield
         except Exception as error:
-            if not self._is_late() or sqlstate(error) != QUERY_CANCELED:
+            if not self.call.is_late() or sqlstate(error) != QUERY_CANCELED:
                 raise
-        if self._is_late():
+        if self.call.is_late():
             raise asyncio.CancelledError

@@ -17,11 +17,10 @@ import asyncio
 import inspect
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.operation import sqlstate
+from supervisor.adapters.operation import drive, drive_async, sqlstate
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.queries.steps import StepNote, StoredStep
 from supervisor.durable.calls.stream import trying
@@ -37,6 +36,16 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call, Procedure
 
 _IN_FAILED_TRANSACTION: Final = "25P02"
+
+
+def blocking(procedure: Procedure) -> Any:
+    """Carry out a procedure of `Writes` on a sync connection, where it yields what is done already."""
+    return drive(procedure, lambda done: done)
+
+
+def awaiting(procedure: Procedure) -> Any:
+    """Return the coroutine that does so on an async connection."""
+    return drive_async(procedure, lambda work: work)
 
 
 class Writes:
@@ -65,9 +74,9 @@ class Writes:
 
     # ---- the start
 
-    def wait(self, *, is_async: bool) -> bool:
+    def wait(self) -> bool:
         """The first block has ended. Return whether the transaction stays open until the function returns."""
-        self.waits = self.place == (threading.get_ident(), is_async)
+        self.waits = self.place == (threading.get_ident(), self._kind[1])
         return self.waits
 
     def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
@@ -79,27 +88,16 @@ class Writes:
             self._steps.refuse(self.call.label, reason)
         return self._open is not None
 
-    def begin(self, lend: Lend | None = None) -> Any:
+    def begin(self, lend: Lend | None = None, *, is_async: bool) -> Procedure:
         """Begin the transaction, and return its connection."""
-        with self._beginning(lend, is_async=False) as transaction:
-            self.conn = transaction.__enter__()
-        return self.conn
-
-    async def begin_async(self, lend: Lend | None = None) -> Any:
-        """Do what `begin` does, on an async connection."""
-        with self._beginning(lend, is_async=True) as transaction:
-            self.conn = await transaction.__aenter__()
-        return self.conn
-
-    @contextmanager
-    def _beginning(self, lend: Lend | None, *, is_async: bool) -> Iterator[Commit]:
         self._open = self._steps.host.transaction(self.run, self._note, lend)
         self._kind, self.after, self.committed = (lend is None, is_async), (), False
         try:
-            yield self._open
+            self.conn = yield self._open.__aenter__() if is_async else self._open.__enter__()
         except BaseException as error:
             self._open, self._no_connection = None, error if isinstance(error, Exception) else None
             raise
+        return self.conn
 
     # ---- the end
 
@@ -110,36 +108,25 @@ class Writes:
         is_next = conductor.quiet and conductor.notes.streams is None  # else the conductor stores it again, in its turn
         return row._replace(seen=conductor.journal.next_count()) if is_next else row
 
-    def commit(self, row: Callable[[], StoredStep]) -> None:
-        """Commit, with the *row* of the step. Whatever raises, the transaction is over."""
-        with self._committing(row) as transaction:
-            transaction.__exit__(None, None, None)
-        for one in self.after:
-            one()
-
-    async def commit_async(self, row: Callable[[], StoredStep]) -> None:
-        """Do what `commit` does, on an async connection."""
-        with self._committing(row) as transaction:
-            await transaction.__aexit__(None, None, None)
-        for one in self.after:
-            if inspect.isawaitable(rest := one()):
-                await rest
-
     def roll_back(self, error: BaseException) -> Any:
         """Roll back because of *error*, and return whether that only asked for it. On an async connection, await it."""
-        transaction = self._take()
-        return (transaction.__aexit__ if self._kind[1] else transaction.__exit__)(type(error), error, None)
+        return self.leave(self._take(), error)
+
+    def leave(self, block: Any, error: BaseException | None) -> Any:
+        """End *block*, which is the transaction or a savepoint in it. On an async connection, await it."""
+        raised = (None, None, None) if error is None else (type(error), error, error.__traceback__)
+        return block.__aexit__(*raised) if self._kind[1] else block.__exit__(*raised)
 
     def _take(self) -> Commit:
         transaction, self._open, self.conn, self.waits = self._open, None, None, False
         assert transaction is not None
         return transaction
 
-    @contextmanager
-    def _committing(self, row: Callable[[], StoredStep]) -> Iterator[Commit]:
+    def commit(self, row: Callable[[], StoredStep]) -> Procedure:
+        """Commit, with the *row* of the step. Whatever raises, the transaction is over."""
         has_waited, transaction, before, self._row = self.waits, self._take(), self.row, row
         try:
-            yield transaction
+            yield self.leave(transaction, None)
         except BaseException as error:
             if not (self.committed or (transaction.was_sent and (sqlstate(error) or "08")[:2] in ("08", "57"))):
                 self.row = before
@@ -151,6 +138,9 @@ class Writes:
                 ) from error
             raise
         self.call.step, self.call.has_row = self.row, True
+        for one in self.after:
+            if inspect.isawaitable(rest := one()):
+                yield rest
 
     def _note(self) -> StepNote:
         job, self.row = self.run.job, self._row()
@@ -197,30 +187,28 @@ class StepBlock(InStep):
         self._writes.committed = True
 
     def __enter__(self) -> Any:
-        if not self._writes.is_open(self._lend, is_async=False):
-            return self._writes.begin(self._lend)
-        self._savepoint = self._writes.conn.transaction()
-        return self._savepoint.__enter__().connection
+        return blocking(self._begin(is_async=False))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        if self._savepoint is not None:
-            return bool(self._savepoint.__exit__(kind, error, trace))
-        if error is None and not self._writes.wait(is_async=False):
-            self._writes.commit(self._unanswered)
-        return error is not None and bool(self._writes.roll_back(error))
+        return bool(blocking(self._end(error)))
 
     async def __aenter__(self) -> Any:
-        if not self._writes.is_open(self._lend, is_async=True):
-            return await self._writes.begin_async(self._lend)
-        self._savepoint = async_transaction(self._writes.conn)
-        return (await self._savepoint.__aenter__()).connection
+        return await awaiting(self._begin(is_async=True))
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        if self._savepoint is not None:
-            return bool(await self._savepoint.__aexit__(kind, error, trace))
-        if error is None and not self._writes.wait(is_async=True):
-            await self._writes.commit_async(self._unanswered)
-        return error is not None and bool(await self._writes.roll_back(error))
+        return bool(await awaiting(self._end(error)))
 
-    def _unanswered(self) -> StoredStep:
-        return self._writes.call.stored._replace(again="answer")
+    def _begin(self, *, is_async: bool) -> Procedure:
+        writes = self._writes
+        if not writes.is_open(self._lend, is_async=is_async):
+            return (yield from writes.begin(self._lend, is_async=is_async))
+        self._savepoint = async_transaction(writes.conn) if is_async else writes.conn.transaction()
+        return (yield self._savepoint.__aenter__() if is_async else self._savepoint.__enter__()).connection
+
+    def _end(self, error: BaseException | None) -> Procedure:
+        writes = self._writes
+        if self._savepoint is not None:
+            return (yield writes.leave(self._savepoint, error))
+        if error is None and not writes.wait():
+            yield from writes.commit(lambda: writes.call.stored._replace(again="answer"))
+        return error is not None and (yield writes.roll_back(error))

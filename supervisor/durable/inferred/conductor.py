@@ -5,11 +5,12 @@ Elsewhere: what it does for all runs (branches/conductor.py).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import threading
+from collections.abc import Awaitable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.conductor import Conductor, T
 from supervisor.durable.branches.interruptions import Interruption
 from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.inferred import code_digest
@@ -18,6 +19,7 @@ from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.busy_branches import InferredRest
 from supervisor.durable.inferred.holds import AtLimit, AtLock, BranchEnd, Queue
 from supervisor.durable.inferred.matching import InferredJournal
+from supervisor.durable.inferred.numbered import refuse_under_time_limit
 from supervisor.durable.inferred.pool_keys import PoolKeys
 from supervisor.durable.inferred.stuck import Stuck
 from supervisor.durable.journal.call import Call, Hold, Timer
@@ -67,7 +69,21 @@ class InferredConductor(Conductor):
         """It also guesses why the run does not come to a step."""
         return Stuck(self, self.journal, self.rest, self._at_locks)
 
+    def finish(self, work: Awaitable[T]) -> T:
+        """Await *work* for the calling thread, which does not rest meanwhile."""
+        self.tree.asking.add(me := threading.get_ident())
+        try:
+            return super().finish(work)
+        finally:
+            self.tree.asking.discard(me)
+
     # ---- locks and time limits
+
+    def number(self, call: Call) -> None:
+        """Add *call* to the journal, unless a time limit may have kept release 0.2.0 from it."""
+        super().number(call)
+        if self.journal.has_numbered_left and not self.journal.begun_by_0_2:
+            refuse_under_time_limit(call, self.waits.timers)
 
     @cached_property
     def _at_locks(self) -> Queue:

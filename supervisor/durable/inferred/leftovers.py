@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.durable.inferred.tree import WatchedBranch
 from supervisor.model.job import Job
 from supervisor.patches import Patch
 
@@ -62,7 +63,9 @@ def heads_for_a_step(branch: Branch) -> bool:
             values = [one for one in (variables.get(name), *_attributes(known, frozenset([name]))) if one is not None]
             if any(type(one) in (Job, property, MemberDescriptorType) for one in values):
                 return True
-            if not values and (branch.knows_job or "job" in name):  # it gets its value later
+            if not values and (
+                (isinstance(branch, WatchedBranch) and branch.knows_job) or "job" in name
+            ):  # it gets its value later
                 return True
         left += [function for one in (*known, *_attributes(known, names)) for function in _functions(one)]
     return False

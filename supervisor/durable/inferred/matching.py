@@ -21,6 +21,7 @@ from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.code_digest import is_same_code
 from supervisor.durable.inferred.digests import is_partial, likeness, tell_apart
 from supervisor.durable.inferred.marks import BlindSpots
+from supervisor.durable.inferred.numbered import NumberedSteps
 from supervisor.durable.inferred.pools import exchange, function_names
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
@@ -32,9 +33,12 @@ _ORDINALS: Final = re.compile(r"#\d+")
 class InferredJournal(Journal):
     """See the module."""
 
+    _without_entry = (FORGOTTEN, None)
+
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str, blind: BlindSpots) -> None:
         super().__init__(tree, steps, code)
         self._blind = blind
+        self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self.out_of_turn = False
         """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
         self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
@@ -49,6 +53,21 @@ class InferredJournal(Journal):
         """Go on without a stored step, and say so in all that are added."""
         self._code += OUT_OF_TURN
 
+    @property
+    def has_numbered_left(self) -> bool:
+        """Whether release 0.2.0 has stored steps that this run has not come to."""
+        return self._numbered is not None and self._numbered.has_left
+
+    def claim(self, call: Call) -> bool:
+        """Give *call* its stored step, which may be one of release 0.2.0. Raises Unsure."""
+        if super().claim(call):
+            return True
+        if self._numbered is not None and self.entry_of(call) is None and self._numbered.count(call):
+            # Runs of one agent side by side could get each other's conversations.
+            numbered = self._numbered.claim(call, as_then=self.begun_by_0_2 and not call.in_series)
+            return numbered is not None and self._give(call, numbered)
+        return False
+
     def _fits(self, call: Call, entry: Entry) -> bool:
         return entry.origin.digest == call.digest or call.name == TIMER
 
@@ -59,14 +78,16 @@ class InferredJournal(Journal):
 
     def _rename(self, renames: dict[str, str]) -> None:
         super()._rename(renames)
+        if self._numbered is not None:
+            self._numbered.rename(renames)
         for cached in ("_by_arguments", "_users"):
             vars(self).pop(cached, None)
 
-    def begin(self, call: Call) -> Identity:
+    def begin(self, call: Call, number: int | None = None) -> Identity:
         """Make *call* a new step. Raises Unsure."""
         if call.item is None and (call.family, call.digest) in self._displaced:
             raise _reordered(StoredStep(call.name, 1, 0, call.kind, "begun", None, 0))
-        return super().begin(call)
+        return super().begin(call, number if self._numbered is None else self._numbered.free_number(call))
 
     def check_timer(self, timer: Call, dropped: list[Call]) -> None:
         """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
@@ -74,7 +95,7 @@ class InferredJournal(Journal):
         Args:
             dropped: The calls that the handler has cancelled in earlier runs, and waits for now.
         """
-        origin = Origin.read(timer.stored.origin or FORGOTTEN)
+        origin = Origin.of(timer.stored)
         if is_same_code(origin.code, self._code) or any(timer.branch in upwards(call.receiver) for call in dropped):
             return
         if origin.digest != timer.digest or timer.branch.call is not None:

@@ -5,6 +5,7 @@ Elsewhere: the calls themselves (calls/steps.py).
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from supervisor.durable.branches.conductor import Conductor
@@ -15,6 +16,7 @@ from supervisor.durable.host import Host
 from supervisor.durable.inferred import branch_tasks, branch_threads, transaction_block
 from supervisor.durable.inferred.branch_tasks import MessageTask
 from supervisor.durable.inferred.digests import digest_of
+from supervisor.durable.inferred.error_texts import from_text
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.marks import STRANGER
@@ -23,6 +25,7 @@ from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
 from supervisor.durable.journal.call import Call, Procedure
+from supervisor.durable.values import stored_errors
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_seconds
@@ -110,9 +113,14 @@ class InferredSteps(WorkerSteps):
 
     def error_of(self, call: Call) -> BaseException:
         """What the failed *call* raises. Its class may be one that the handler has defined in this run."""
+        step, refuse = call.stored, partial(self.refuse, call.label)
         outer = callers_variables.set(variables_in)
         try:
-            return super().error_of(call)
+            if call.error is None and step.value is not None:
+                call.error = stored_errors.decode(step.value, refuse, from_text)
+            elif call.error is None:
+                call.error = from_text(step.last_error or "", refuse)
+            return call.error
         finally:
             callers_variables.reset(outer)
 

@@ -18,6 +18,7 @@ Elsewhere: the transaction (calls/transaction.py); the connection of a block tha
 from __future__ import annotations
 
 import inspect
+import json
 import sys
 import time
 from contextlib import nullcontext
@@ -27,7 +28,7 @@ from typing import Any, Final
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
 from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.calls.caller import StepCaller
-from supervisor.durable.calls.transaction import Writes
+from supervisor.durable.calls.transaction import Writes, awaiting, blocking
 from supervisor.durable.inferred.block_timeout import BlockLimit
 from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, Unwatched, digest_of_block
 from supervisor.durable.journal.call import Call, Procedure
@@ -40,6 +41,7 @@ from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES, inside_step
 from supervisor.patches import Patch
 
+_CHANGED: Final = '{"changed":'
 _STOP: Final = "stop"
 _NO_YIELD: Final = "generator didn't yield"
 KEEP_VALUE: Final = (
@@ -71,7 +73,7 @@ class TransactionBlock(Unwatched):
         if not await self._steps.on_loop(self._next(), self._begin(sys._getframe(1))):
             return AsyncCommittedConnection.make()
         try:
-            conn = await self._writes.begin_async()
+            conn = await awaiting(self._writes.begin(is_async=True))
         except BaseException as error:
             await self._steps.on_loop(self._call, self._end(error))
             raise
@@ -92,7 +94,7 @@ class TransactionBlock(Unwatched):
         try:
             caught = error is not None and bool(await self._writes.roll_back(error))
             if error is None:
-                await self._writes.commit_async(self._row)
+                await awaiting(self._writes.commit(self._row))
         except BaseException as refused:
             await self._steps.on_loop(self._call, self._end(refused))
             raise
@@ -105,7 +107,7 @@ class TransactionBlock(Unwatched):
         if not self._steps.in_thread(self._next(), self._begin(sys._getframe(1))):
             return CommittedConnection.make()
         try:
-            conn = self._writes.begin()
+            conn = blocking(self._writes.begin(is_async=False))
         except BaseException as error:
             self._steps.in_thread(self._call, self._end(error))
             raise
@@ -126,7 +128,7 @@ class TransactionBlock(Unwatched):
         try:
             caught = error is not None and bool(self._writes.roll_back(error))
             if error is None:
-                self._writes.commit(self._row)
+                blocking(self._writes.commit(self._row))
         except BaseException as refused:
             self._steps.in_thread(self._call, self._end(refused))
             raise
@@ -148,7 +150,7 @@ class TransactionBlock(Unwatched):
         call.digest = f"{NO_DIGEST}.{call.digest.partition('.')[2].rstrip('.')}.{digest_of_block(caller)}"
         yield from steps.ask(call)
         if call.delivered and call.stored.state == "failed":
-            for name in stored_errors.changed_before(call.stored.value):
+            for name in _changed_before(call.stored.value):
                 self._refuse_change(name)
             raise steps.error_of(call)
         handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
@@ -208,7 +210,7 @@ class TransactionBlock(Unwatched):
             changed = [name for name in self._changes if name != JUMP]
             call.ends(
                 "failed",
-                stored_errors.with_changes(stored_errors.encode(error), changed),
+                _with_changes(stored_errors.encode(error), changed),
                 ran_s,
                 Outcome.failed(error).error,
             )
@@ -235,6 +237,19 @@ class TransactionBlock(Unwatched):
 
     def _row(self) -> StoredStep:
         return self._writes.done(self._text(), self._mark())
+
+
+def _with_changes(text: str, names: list[str]) -> str:
+    """Add to the *text* of an error the *names* of the variables that a block had changed before it raised."""
+    return f"{_CHANGED}{json.dumps(names)},{text[1:]}" if names else text
+
+
+def _changed_before(text: str | None) -> list[str]:
+    """The names that `_with_changes` has added to *text*."""
+    if text is None or not text.startswith(_CHANGED):
+        return []
+    names: list[str] = json.JSONDecoder().raw_decode(text, len(_CHANGED))[0]
+    return names
 
 
 def misses_block(error: BaseException) -> bool:

@@ -8,8 +8,10 @@ Elsewhere: what all runs have (branches/tree.py).
 from __future__ import annotations
 
 import asyncio
+import math
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -17,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from supervisor.durable.branches.tree import Branch, Tree, here, running
 from supervisor.durable.inferred.first_run import Early
 from supervisor.durable.inferred.marks import BlindSpots, TaskMarks, label_of, name_of
-from supervisor.durable.journal.call import Timer
+from supervisor.durable.journal.call import Call, Timer
 from supervisor.model.job import Job
 
 if TYPE_CHECKING:
@@ -52,6 +54,8 @@ class WatchedBranch(Branch):
     """A branch of a `WatchedTree`."""
 
     tree: WatchedTree
+    knows_job = False
+    """Whether its function is an inner one, or has the `Job` among its arguments."""
     lacks_hash = False
     """Whether the application has started it, and a foreign factory has made its task."""
     starts: WatchedBranch | None = None
@@ -60,7 +64,9 @@ class WatchedBranch(Branch):
     @property
     def belongs(self) -> bool:
         """Whether it ends with the run. None does if a step was only expected, and has not come."""
-        return super().belongs and (self.tree.root.durable or not self.tree.expects_step)
+        # One that knows nothing of the job may be meant to serve other jobs too.
+        of_job = self.durable or (self.own and (self.knows_job or self.is_awaited))
+        return of_job and (self.tree.root.durable or not self.tree.expects_step)
 
     @property
     def is_awaited(self) -> bool:
@@ -108,9 +114,16 @@ class WatchedTree(Tree):
     def __init__(self, package: str, job_id: int) -> None:
         super().__init__(package, job_id)
         self.blind = BlindSpots()
+        self.threads: dict[Future[Any], Call] = {}
+        """What the functions of steps have given to pools of threads."""
         self.alarms: list[Alarm] = []
         self.dormant: dict[Timer, Callable[[], None]] = {}
         """The time limits that libraries have set, each with what hands it to the journal."""
+
+    @property
+    def has_cut_threads(self) -> bool:
+        """Whether a thread works for a step that was cut short. The threads of other steps are meant to stay."""
+        return bool(self.threads) and any(_was_cut_short(call) for call in list(self.threads.values()))
 
     @cached_property
     def marks(self) -> TaskMarks:
@@ -121,10 +134,10 @@ class WatchedTree(Tree):
         self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: tuple[str, int] = ("", 0)
     ) -> WatchedBranch:
         """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
-        branch = self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1])
+        branch = cast("WatchedBranch", self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1]))
         inner = "<" in name_of(function, "__qualname__")
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
-        return cast("WatchedBranch", branch)
+        return branch
 
     def suspends(self, future: Any) -> None:
         """The ends of tasks have places in the journal themselves. Any other *future* is unknown to it."""
@@ -133,3 +146,9 @@ class WatchedTree(Tree):
     def so_far(self) -> Early:
         """`early`, which any thread may be the first to need."""
         return self.early or vars(self).setdefault("early", Early())
+
+
+def _was_cut_short(call: Call) -> bool:
+    """Whether a cancellation or a time limit may have ended a try of its function."""
+    timed_out = isinstance(call.error, TimeoutError) or (call.limit_at < math.inf and call.stored.failures > 0)
+    return timed_out or call.cancelled_at is not None

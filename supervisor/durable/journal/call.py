@@ -158,11 +158,9 @@ class Call:
         assert self.step is not None
         return self.step
 
-    @property
-    def was_cut_short(self) -> bool:
-        """Whether a cancellation or a time limit may have ended a try of its function."""
-        timed_out = isinstance(self.error, TimeoutError) or (self.limit_at < math.inf and self.stored.failures > 0)
-        return timed_out or self.cancelled_at is not None
+    def is_late(self) -> bool:
+        """Whether the present try has used up its time."""
+        return time.monotonic() >= self.limit_at
 
     @property
     def label(self) -> str:

@@ -8,8 +8,7 @@ A call takes the stored step with its branch, name and turn.
 
 Always true: each stored step is given to one call at most. This module sends no statement, and waits for nothing.
 
-Elsewhere: origins (origin.py); steps that release 0.2.0 has stored (numbered.py); acting on all this
-(branches/conductor.py).
+Elsewhere: origins (origin.py); acting on all this (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from supervisor import compatibility
 from supervisor.db.queries.steps import Identity, StoredStep, step_of
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
-from supervisor.durable.journal.numbered import NumberedSteps
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     OUT_OF_TURN,
@@ -34,6 +32,7 @@ from supervisor.durable.journal.origin import (
     is_blank,
     places_in,
 )
+from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob
 
@@ -49,15 +48,15 @@ def _marks(branch: str) -> str:
 
 
 class Entry:
-    """A stored step that has an origin."""
+    """A stored step that a call can take."""
 
     __slots__ = ("item", "name", "open", "origin", "passed", "step", "use")
 
-    def __init__(self, step: StoredStep, origin: Origin) -> None:
+    def __init__(self, step: StoredStep) -> None:
         self.step = step
         self.name = step.name
         """The family of the calls that may take it (`Tree.family_of`)."""
-        self.origin = origin
+        self.origin = Origin.of(step)
         self.item = item_text(None if step.identity is None else step.identity.get("item"))
         self.use = (step.identity or {}).get("use", 0)
         self.open = True
@@ -89,6 +88,7 @@ class Journal:
     """Whether the job goes on as in that release, also where a later one would stop it."""
     kind: str | None = None
     """That of the job."""
+    _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
         self._tree = tree
@@ -101,9 +101,7 @@ class Journal:
         self._numbers: dict[str, int] = {}
         for step in steps:
             self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
-        self._entries = [
-            Entry(step, Origin.read(step.origin or "")) for step in steps if step.origin not in (None, FORGOTTEN)
-        ]
+        self._entries = [Entry(step) for step in steps if step.origin not in self._without_entry]
         self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
         self._index_items()
         self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
@@ -114,7 +112,7 @@ class Journal:
             if "item" in one
             for whole, number in zip(wholes_of(one["item"]), one["item_path"].split("."), strict=False)
         }
-        self._in_clear = any(one.step.identity is None for one in self._entries)
+        self._in_clear = any(one.step.origin and one.step.identity is None for one in self._entries)
         self._time = max((one.get("at", 0.0) for one in known), default=0.0)
         self.read_upto = self.count
         """The last event of earlier runs."""
@@ -124,7 +122,6 @@ class Journal:
         """The name of a stored step that a call with another name has got."""
         self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # no entry before this one is waited for
-        self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self._due: list[tuple[float, int, int, Call]] = []
 
     def keeps(self, point: str) -> bool:
@@ -151,10 +148,6 @@ class Journal:
             if not call.waits and call.digest.partition(".")[0] != entry.origin.digest.partition(".")[0]:
                 self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
             return self._take_item(call, entry)
-        if self._numbered is not None and entry is None and self._numbered.count(call):
-            # Runs of one agent side by side could get each other's conversations.
-            numbered = self._numbered.claim(call, as_then=self.begun_by_0_2 and not call.in_series)
-            return numbered is not None and self._give(call, numbered)
         if entry is None or not entry.open:
             return False
         same_jobs = call.kind == "jobs" and are_same_jobs(call.digest, entry.origin.digest)
@@ -199,6 +192,8 @@ class Journal:
     def _fits(self, call: Call, entry: Entry) -> bool:
         """Whether *call* is that of *entry*, whose branch, name and turn it has. Raises Unsure."""
         step, origin = entry.step, entry.origin
+        if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
+            raise Unsure(step, ONLY_TEXT)
         is_retried = step.state == "failed" and step.again == "next"
         if origin.digest != call.digest and call.is_action and origin.code == self._code and not is_retried:
             raise Unsure(
@@ -227,16 +222,9 @@ class Journal:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
                 one.name = key[1]
         self._index_items()
-        if self._numbered is not None:
-            self._numbered.rename(renames)
-
-    @property
-    def has_numbered_left(self) -> bool:
-        """Whether release 0.2.0 has stored steps that this run has not come to."""
-        return self._numbered is not None and self._numbered.has_left
 
     def _take(self, call: Call, entry: Entry) -> bool:
-        if call.jobs is not None and entry.step.kind == "jobs":
+        if call.jobs is not None and entry.step.kind == "jobs" and entry.step.origin:
             self._order_jobs(call, call.jobs, entry)
         entry.open = False
         late = entry.passed and call.kind == "branch"  # as after a retry of its last step: it gets a new place
@@ -266,12 +254,11 @@ class Journal:
             call.branch.last_place = max(call.branch.last_place, step.place)
         return True
 
-    def begin(self, call: Call) -> Identity:
+    def begin(self, call: Call, number: int | None = None) -> Identity:
         """Make *call* a new step, and return its identity. Raises Unsure."""
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
-        number = None if self._numbered is None else self._numbered.free_number(call)
         number = number or self._numbers.get(name, 0) + 1
         self._numbers[name] = max(number, self._numbers.get(name, 0))
         self.size += 1

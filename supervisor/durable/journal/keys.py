@@ -41,7 +41,7 @@ class Use(NamedTuple):
     def of(cls, step: StoredStep) -> Use:
         """That of a stored step."""
         known = step.identity or {}
-        turn, digest, _, branch = Origin.read(step.origin or f"{step.number} - - ")
+        turn, digest, _, branch = Origin.of(step)
         return cls(step.name, known.get("use", step.number), known.get("item"), branch, turn, digest, step.place)
 
     @property

@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from supervisor.db.queries.steps import StoredStep
+
 NO_DIGEST: Final = "-"
 OUT_OF_TURN: Final = "+"
 """Ends the code of a step that a run need not come to in its turn: an earlier one was undone or passed over."""
@@ -37,13 +39,10 @@ class Origin(NamedTuple):
     code: str
     branch: str
 
-    def __str__(self) -> str:
-        return f"{self.turn} {self.digest} {self.code} {self.branch}"
-
     @classmethod
-    def read(cls, text: str) -> Origin:
-        """Read what `str` has written."""
-        turn, digest, code, branch = text.split(" ", 3)
+    def of(cls, step: StoredStep) -> Origin:
+        """That of *step*. Release 0.2.0 has stored none: its steps count as those of the handler itself."""
+        turn, digest, code, branch = (step.origin or f"{step.number} - - ").split(" ", 3)
         return cls(int(turn), digest, code, branch)
 
 

@@ -17,5 +17,5 @@ def code_of_version(version: int, *, strict: bool) -> str:
 
 def version_of(steps: Iterable[StoredStep]) -> int | None:
     """The oldest version that has stored one of *steps*. None if none of them counts."""
-    codes = {Origin.read(step.origin or FORGOTTEN).code for step in steps if step.origin != FORGOTTEN}
+    codes = {Origin.of(step).code for step in steps if step.origin != FORGOTTEN}
     return min((int(found[1]) if (found := _VERSION.match(code)) else 1 for code in codes), default=None)

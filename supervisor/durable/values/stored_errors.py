@@ -8,7 +8,7 @@ attributes. An error is made again without its `__init__`, and gets the argument
 Always true: what a handler does with the error gives what it gave in the first run, or calls `refuse`. Tracebacks are
 not kept. Nothing is imported or unpickled.
 
-Elsewhere: values (stored_values.py); finding classes (stored_classes.py); errors of release 0.2.0 (error_texts.py).
+Elsewhere: values (stored_values.py); finding classes (stored_classes.py).
 """
 
 from __future__ import annotations
@@ -17,21 +17,28 @@ import json
 import re
 import sys
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.durable.values.error_texts import FROM_TEXT, from_text
 from supervisor.durable.values.stand_ins import NotKept, Refuse, not_kept, probing
-from supervisor.durable.values.stored_classes import MADE_UP, blank, find_class, full_name, set_state, state_of
+from supervisor.durable.values.stored_classes import (
+    FROM_TEXT,
+    MADE_UP,
+    blank,
+    find_class,
+    full_name,
+    set_state,
+    state_of,
+)
 from supervisor.durable.values.stored_values import Full, ValueReader, ValueWriter
 
-__all__ = ["MAX_BYTES", "decode", "encode", "from_text"]
-
 MAX_BYTES: Final = 64 * 1024
+ONLY_TEXT: Final = 'release 0.2.0 has stored only the text of its error: retry this job with `replay="inferred"`'
+FromText = Callable[[str, Refuse], BaseException]
 
-_CHANGED: Final = '{"changed":'
 _FORMAT: Final = 1
 _LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
 """The room of one value. Each is tried in turn, so the largest values are given up first."""
@@ -63,25 +70,17 @@ def encode(error: BaseException) -> str:
     return _TO_ESCAPE.sub(_escape, json.dumps(lost, ensure_ascii=False))
 
 
-def with_changes(text: str, names: list[str]) -> str:
-    """Add to the *text* of an error the *names* of the variables that a block had changed before it raised."""
-    return f"{_CHANGED}{json.dumps(names)},{text[1:]}" if names else text
+def _no_guess(text: str, refuse: Refuse) -> BaseException:
+    refuse(ONLY_TEXT)
 
 
-def changed_before(text: str | None) -> list[str]:
-    """The names that `with_changes` has added to *text*."""
-    if text is None or not text.startswith(_CHANGED):
-        return []
-    names: list[str] = json.JSONDecoder().raw_decode(text, len(_CHANGED))[0]
-    return names
-
-
-def decode(text: str, refuse: Refuse) -> BaseException:
+def decode(text: str, refuse: Refuse, from_text: FromText = _no_guess) -> BaseException:
     """Return the error that `encode` has made *text* of.
 
     Args:
         refuse: Stops the job with a reason. It is called now if the error cannot be made again with its message, and
             later if the handler uses a part that was not kept.
+        from_text: Makes a cause of which only the text is known.
     """
     try:
         with probing():
@@ -90,7 +89,7 @@ def decode(text: str, refuse: Refuse) -> BaseException:
                 raise NotKept("the step's error, which a newer release has stored,")
             if "lost" in stored:
                 raise NotKept(stored["lost"])
-            return _Decoder(stored, refuse).error()
+            return _Decoder(stored, refuse, from_text).error()
     except NotKept as lost:
         what = str(lost)
     except Exception as broken:
@@ -232,7 +231,8 @@ class _Cut(Exception):
 
 
 class _Decoder:
-    def __init__(self, stored: dict[str, Any], refuse: Refuse) -> None:
+    def __init__(self, stored: dict[str, Any], refuse: Refuse, from_text: FromText) -> None:
+        self._from_text = from_text
         self._stored: list[dict[str, Any]] = stored["errors"]
         self._described: list[dict[str, Any]] = stored["classes"]
         self._refuse = refuse
@@ -255,7 +255,7 @@ class _Decoder:
             stored = self._stored[number]
             if "class" not in stored:
                 self._errors[number] = (
-                    _Cut(self._refuse) if "cut" in stored else from_text(stored["text"], self._refuse)
+                    _Cut(self._refuse) if "cut" in stored else self._from_text(stored["text"], self._refuse)
                 )
                 return self._errors[number]
             kind = self._class(stored["class"])

@@ -3,7 +3,7 @@
 An error that is no more than its message gets its own class. Any other gets a subclass of the same name, whose
 attributes call `refuse`. The text does not say whether an error was a cause or only a context: it becomes both.
 
-Elsewhere: how the text is made (model/outcome.py); errors that are stored whole (stored_errors.py).
+Elsewhere: how the text is made (model/outcome.py); errors that are stored whole (values/stored_errors.py).
 """
 
 from __future__ import annotations
@@ -14,11 +14,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from supervisor.durable.values.stand_ins import Refuse, not_kept
-from supervisor.durable.values.stored_classes import MADE_UP, blank, find_class, newest_first
+from supervisor.durable.values.stored_classes import FROM_TEXT, MADE_UP, blank, find_class, newest_first
 from supervisor.runtime.secrets import HIDDEN
-
-FROM_TEXT: Final = "_supervisor_text"
-"""In the namespace of such a subclass: the text from which its error can be made once more."""
 
 _TRACEBACK: Final = "\nTraceback (most recent call last):\n"
 _CUT: Final = re.compile(r"\.\.\.( \(\d+ characters\))?$|^\(its message could not be printed\)$")
