@@ -93,3 +93,18 @@ def test_the_time_after_a_loop_does_not_depend_on_the_order_of_its_items(stage):
 
     stage.play(order, replay="strict").done()
     assert len(seen) == 1
+
+
+def test_a_reading_right_after_a_transaction_writes_nothing(stage, monkeypatch):
+    clock, seen = [time.time()], set()
+    monkeypatch.setattr(time, "time", lambda: clock[0])
+
+    def order(job: Job):
+        job.step_transaction("book", lambda conn: None)
+        seen.add(job.now())
+        clock[0] += 60
+        job.wait_for("go")
+
+    assert stage.start(order, replay="strict").conn.execute("select from supervisor.step").rowcount == 2
+    stage.signal("go").done()
+    assert len(seen) == 1

@@ -5,6 +5,7 @@ import random
 from datetime import UTC, datetime
 
 import pytest
+from structlog.testing import capture_logs
 
 from supervisor import Cancel, Ended, Job, cancel_jobs, enqueue_many, get_job, list_jobs, retry_jobs
 from supervisor.control.story import tell
@@ -250,3 +251,41 @@ def test_an_item_and_its_parts_follow_from_each_other(stage, undone, again):
             raise Cancel("no")
 
     assert stage.play(orders, when_dead=declared(undo), replay="strict").retry().done() == again
+
+
+@pytest.mark.parametrize("own", [{}, {"concurrency_key": "k", "concurrency_limit": 1}])
+def test_a_follow_up_gets_the_permit_of_its_job_before_those_in_line(stage, own):
+    async def undo(job: Job, ended: Ended):
+        await job.step("undo", stage.do, "undo")
+        await job.gather("refund", [other.new_job("refund")])
+
+    def work(word: str):
+        stage.do(word)
+
+    permit = {"concurrency_key": "k", "concurrency_limit": 1}
+    other = declared(work, **permit)
+    fails = declared(lambda: 1 / 0, when_dead=declared(undo, priority=9, **own), max_attempts=1, **permit)
+    enqueue_many(stage.conn, [fails.new_job(), other.new_job("next")])
+    assert stage.go().effects == ["undo", "next", "refund"]
+
+
+@pytest.mark.parametrize("undone_too", [False, True])
+def test_a_transaction_that_followed_keeps_its_key_and_warns_unless_it_is_undone_too(stage, undone_too):
+    def book(conn, job):
+        conn.execute("insert into booking values (%s) on conflict do nothing", [job.step_key()])
+
+    def undo(job: Job, ended: Ended):
+        for step in ended.steps[: 1 + undone_too]:
+            job.undo(step, int)
+
+    def order(job: Job):
+        job.step("charge", int)
+        job.step_transaction("book", book, job)
+        if job.token == 1:
+            raise Cancel("no")
+
+    stage.conn.execute("create table booking (key text primary key)")
+    with capture_logs() as lines:
+        stage.play(order, when_dead=declared(undo), replay="strict").retry().done()
+    assert stage.conn.execute("select from booking").rowcount == 1 + undone_too
+    assert ("step.writes_again" in [line["event"] for line in lines]) != undone_too

@@ -7,9 +7,11 @@ from datetime import date
 from uuid import UUID
 
 import pytest
+from structlog.testing import capture_logs
 
 from supervisor import Cancel, Job, get_job, retry_jobs
 from supervisor.errors import InvalidJob
+from supervisor.testing import survives
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 from tests.durable.test_follow_ups import declared
@@ -226,3 +228,30 @@ def test_a_key_that_is_taken_for_a_step_of_another_branch_is_refused(stage, item
 
     assert "in the step's function" in stage.play(order, replay="strict").error("step")
     assert stage.effects == []
+
+
+@pytest.mark.parametrize("replay", ["strict", "inferred"])
+def test_a_lost_call_keeps_its_key_if_the_next_version_gives_it_an_item(stage, replay):
+    def order(job: Job):
+        try:
+            for name in ("charge", "ship"):
+                job.step(name, lambda: stage.do(job.step_key()), item=7 if job.version >= 2 else None)
+        finally:
+            orders.version = 2
+
+    def reset():
+        stage.effects, orders.version = [], 1
+
+    orders = declared(order, replay=replay, version=1)
+    survives(stage.conn, orders.new_job(), state=lambda: len(set(stage.effects)), reset=reset)
+
+
+def test_an_item_that_comes_with_other_arguments_keeps_its_value_and_is_named_in_the_log(stage):
+    def order(job: Job):
+        value = job.step("charge", stage.do, job.token, item=7)
+        job.sleep("rest", DAY)
+        return value
+
+    with capture_logs() as lines:
+        assert stage.play(order, replay="strict").result == "1"
+    assert "step.other_arguments" in [line["event"] for line in lines]

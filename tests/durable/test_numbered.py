@@ -15,13 +15,13 @@ pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-def handed_over(stage, function, *steps, ended="null"):
+def handed_over(stage, function, *steps, ended="null", **options):
     """Run *function* for a job whose *steps* (name, number, kind, value or error) that release has stored."""
 
     async def order(job: Job):
         return await (job.wait_for("handed over") if job.token == 1 else function(job))
 
-    conn = stage.start(order).conn
+    conn = stage.start(order, **options).conn
     conn.execute("delete from supervisor.step")
     for place, (name, number, kind, value) in enumerate(steps, 1):
         failed = isinstance(value, Exception)
@@ -171,3 +171,25 @@ def test_a_job_that_0_2_has_begun_goes_on_in_branches_in_the_order_of_its_times(
     steps = [("look up", 2, "step", ""), ("look up", 1, "step", ""), ("charge", 1, "step", "bob")]
     assert handed_over(stage, order, *steps, ended="now() - (9 - place) * interval '1 s'").result == ["ann", "bob"]
     assert stage.effects == ["ann"]
+
+
+@pytest.mark.parametrize("items", [False, True])
+def test_a_strict_handler_takes_them_in_their_order(stage, items):
+    async def order(job):
+        values = [await job.step("ship", stage.do, number, item=number if items else None) for number in range(3)]
+        await job.sleep("rest", 60)
+        return values
+
+    handed_over(stage, order, ("ship", 1, "step", "a"), ("ship", 2, "step", ValueError("no")), replay="strict")
+    assert (stage.result, stage.effects) == (["a", "1", "2"], ["1", "2"])
+
+
+def test_a_strict_handler_does_not_guess_a_caught_error_from_its_text(stage):
+    async def order(job):
+        with suppress(ValueError):
+            await job.step("ship", stage.do, "ship")
+        await job.step("refund", stage.do, "refund")
+
+    handed_over(stage, order, ("ship", 1, "step", ValueError("no")), ("refund", 1, "step", "r"), replay="strict")
+    assert 'replay="inferred"' in stage.error("step")
+    assert stage.effects == []

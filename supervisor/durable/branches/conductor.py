@@ -186,7 +186,7 @@ class Conductor:
                 if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
                     self.deliver(call)
                 return call.delivered
-            if call.waits or call.announced or journal.wanted is not None:
+            if call.waits or self.announces(call) or journal.wanted is not None:
                 return False
             if self.store.draining() or not self.store.holds() or not self.notes.empty:
                 return False
@@ -198,6 +198,13 @@ class Conductor:
         self.running.add(call)
         self.tree.root.call = call
         return True
+
+    def announces(self, call: Call) -> bool:
+        """Whether the new *call* is stored before its function runs.
+
+        The first step stores the job's version. So after a lost call, new code goes the same way to the same key.
+        """
+        return call.announced or (call.kind == "step" and self.journal.lacks_version)
 
     async def ask(self, *calls: Call) -> Call:
         """Return one of *calls* when it is delivered, or when its function may run."""
@@ -503,6 +510,9 @@ class Conductor:
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         identity = self.journal.begin(call)
         if not call.waits:
-            identity["key"] = self.keys.take(call.stored)
+            identity["key"] = key = self.keys.take(call.stored)
+            if call.kind == "transaction" and key in self.keys.superseded:
+                remedy = "undo it too, or let it write job.step_key() into a unique column"
+                log.warning("step.writes_again", step=call.name, reason="it followed an undone step", remedy=remedy)
         elif self.store.skips_time and (call.until or call.for_s):
             identity["due"] = call.until.timestamp() if call.until else self.journal.now() + (call.for_s or 0)

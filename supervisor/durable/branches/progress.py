@@ -62,6 +62,7 @@ class NewWork:
         """Let *call* begin. True if its function may run, once the notes are stored."""
         of = self._of
         if call.step is None:
+            call.announced = of.announces(call)
             of.number(call)
         elif call.step.again == "answer":
             raise call.unanswered(of.run.job, "the function ran, but what it returned could not be stored")

@@ -106,7 +106,10 @@ class Writes:
         conductor = self._steps.conductor
         row = self.call.stored._replace(state="done", value=value, again=again)
         is_next = conductor.quiet and conductor.notes.streams is None  # else the conductor stores it again, in its turn
-        return row._replace(seen=conductor.journal.next_count()) if is_next else row
+        if not is_next:
+            return row
+        identity = None if row.identity is None else row.identity | {"at": conductor.journal.now()}
+        return row._replace(seen=conductor.journal.next_count(), identity=identity)
 
     def roll_back(self, error: BaseException) -> Any:
         """Roll back because of *error*, and return whether that only asked for it. On an async connection, await it."""

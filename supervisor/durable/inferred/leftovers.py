@@ -63,9 +63,8 @@ def heads_for_a_step(branch: Branch) -> bool:
             values = [one for one in (variables.get(name), *_attributes(known, frozenset([name]))) if one is not None]
             if any(type(one) in (Job, property, MemberDescriptorType) for one in values):
                 return True
-            if not values and (
-                (isinstance(branch, WatchedBranch) and branch.knows_job) or "job" in name
-            ):  # it gets its value later
+            knows_job = isinstance(branch, WatchedBranch) and branch.knows_job
+            if not values and (knows_job or "job" in name):  # it gets its value later
                 return True
         left += [function for one in (*known, *_attributes(known, names)) for function in _functions(one)]
     return False

@@ -32,9 +32,13 @@ from supervisor.durable.journal.origin import (
     is_blank,
     places_in,
 )
+from supervisor.durable.journal.versions import is_version
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob
+from supervisor.runtime.log import get_logger
+
+log = get_logger("worker")
 
 
 def item_text(item: int | str | None) -> str | None:
@@ -128,6 +132,11 @@ class Journal:
         """Whether this job has the old behaviour in a *point* of compatibility.py."""
         return self.begun_by_0_2 or compatibility.keeps(point, self.kind)
 
+    @property
+    def lacks_version(self) -> bool:
+        """Whether the handler has a version, and no step has stored it."""
+        return not self.size and is_version(self._code)
+
     # ---- which step belongs to which call
 
     def claim(self, call: Call) -> bool:
@@ -146,12 +155,19 @@ class Journal:
             )
         if entry is not None and entry.item is not None and call.item is not None:
             if not call.waits and call.digest.partition(".")[0] != entry.origin.digest.partition(".")[0]:
-                self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
+                self._note_other_arguments(entry)
             return self._take_item(call, entry)
         if entry is None or not entry.open:
             return False
         same_jobs = call.kind == "jobs" and are_same_jobs(call.digest, entry.origin.digest)
         return (same_jobs or self._fits(call, entry)) and self._take(call, entry)
+
+    def _note_other_arguments(self, entry: Entry) -> None:
+        """Name and item decide. Whether the data of the item has changed, or it stands for two things, shows later."""
+        if not self._with_other_arguments and entry.step.state == "done" and entry.origin.code == self._code:
+            remedy = "if this is another piece of work, give it an item of its own"
+            log.warning("step.other_arguments", step=label_of(entry.step), did="gives its stored value", remedy=remedy)
+        self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
 
     def entry_of(self, call: Call) -> Entry | None:
         """The stored step with the name and the item of *call*. Where either has no item, branch and turn count."""

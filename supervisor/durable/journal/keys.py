@@ -134,6 +134,11 @@ class Keys:
         return found
 
     @cached_property
+    def superseded(self) -> set[str]:
+        """The stored keys of the steps that followed an undone one, and were not undone themselves."""
+        return {one.identity.get("key", "") for one in self._past if one.state == "superseded" and one.identity}
+
+    @cached_property
     def _spent(self) -> set[str]:
         """The keys that no new step may get. For an undone step of an earlier release, the header sees to that."""
         spent = [one for one in self._past if one.state == "renewed" or (one.state == "undone" and one.identity)]

@@ -15,6 +15,11 @@ def code_of_version(version: int, *, strict: bool) -> str:
     return f"{'s' if strict else 'v'}{version}."
 
 
+def is_version(code: str) -> bool:
+    """Whether `code_of_version` has made *code*."""
+    return _VERSION.match(code) is not None
+
+
 def version_of(steps: Iterable[StoredStep]) -> int | None:
     """The oldest version that has stored one of *steps*. None if none of them counts."""
     codes = {Origin.of(step).code for step in steps if step.origin != FORGOTTEN}

@@ -125,6 +125,8 @@ $fn$;
 --
 -- Once     A job that was retried, and ends again without a run while its follow-up is still to come, keeps that one.
 -- Headers  The follow-up gets those of the job, apart from the queue's own. It gets its tags too.
+-- Permits  If the job has run, its follow-up takes over its concurrency_key, unless it has one, and is first in line. As
+--          any job, it gives the permit up while it waits. So failing follow-ups cannot use up a key that many jobs share.
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.follow_up_jobs(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -133,8 +135,14 @@ declare
     v_jobs  jsonb;
     v_added bigint[];
 begin
-    select array_agg(d.id order by d.id), jsonb_agg(f.job order by d.id) into v_ended, v_jobs
+    select array_agg(d.id order by d.id), jsonb_agg(jsonb_set(f.job, array['job'], (f.job -> 'job') || coalesce(k.permit, '{}')) order by d.id)
+      into v_ended, v_jobs
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
+      left join lateral (
+           select jsonb_build_object('concurrency_key', g.concurrency_key, 'concurrency_limit', g.concurrency_limit) as permit
+             from {schema}.gated g
+            where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
+              and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
      where d.id = any (p_ids)
        and (d.headers -> {follow_up_header} -> 'claims' = to_jsonb(d.claims) and {schema}.pending_follow_up(d.headers) is not null) is not true;
     if v_ended is null then
@@ -143,6 +151,12 @@ begin
     -- The payloads are written afterwards: with the steps, they may be larger than a producer's.
     v_added := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
                          from jsonb_array_elements(v_jobs) with ordinality as e (job, ord))) a order by a.ord);
+    update {schema}.gated g
+       set due_at = least(g.due_at, (select min(w.due_at) - interval '1 microsecond' from {schema}.gated w
+                                      where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
+      from unnest(v_ended, v_added) as n (ended, added)
+     where g.job_id = any (v_added) and g.job_id = n.added and g.due_at <= clock_timestamp()
+       and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended);
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.steps || jsonb_build_object(
