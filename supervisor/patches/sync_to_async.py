@@ -34,5 +34,5 @@ def surrounded(function: Callable[..., Any], around: Callable[..., Any]) -> Call
 async def _calls_ours() -> bool:
     from asgiref.sync import sync_to_async
 
-    like = surrounded(sync_to_async(lambda: "inner", thread_sensitive=False), lambda plain: [plain()])
-    return like is not None and await like() == ["inner"]
+    like = surrounded(sync_to_async(object, thread_sensitive=False), repr)
+    return like is not None and await like() == repr(object)

@@ -98,7 +98,7 @@ class Try(Writes):
     def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         with StepBlock(self) as conn, self._in_time():
             left_s = self.call.limit_at - time.monotonic()
-            with cancelled_when(conn, self.call.is_late, after_s=left_s) if left_s < float("inf") else nullcontext():
+            with cancelled_when(conn, self.call.is_overdue, after_s=left_s) if left_s < float("inf") else nullcontext():
                 return none_for_cursor(function(conn, *args))
 
     async def _with_async(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
@@ -112,7 +112,7 @@ class Try(Writes):
         try:
             yield
         except Exception as error:
-            if not self.call.is_late() or sqlstate(error) != QUERY_CANCELED:
+            if not self.call.is_overdue() or sqlstate(error) != QUERY_CANCELED:
                 raise
-        if self.call.is_late():
+        if self.call.is_overdue():
             raise asyncio.CancelledError

@@ -352,7 +352,7 @@ def too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepT
 def is_out_of_time() -> bool:
     """Whether the caller is in the function or the block of a step whose `timeout` has passed."""
     step = inside_step.get()
-    return isinstance(step, Call) and step.is_late()
+    return isinstance(step, Call) and step.is_overdue()
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

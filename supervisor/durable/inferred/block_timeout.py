@@ -53,16 +53,16 @@ class BlockLimit:
             return self._late(error)
         if isinstance(error, asyncio.CancelledError) and (task := asyncio.current_task()) and task.cancelling():
             return None  # by others
-        return self._late(error) if self._timeout.expired() or self._call.is_late() else None
+        return self._late(error) if self._timeout.expired() or self._call.is_overdue() else None
 
     def begin_in_thread(self, conn: Any) -> None:
         """Cancel the statements on *conn* from the limit on."""
-        self._open.enter_context(cancelled_when(conn, self._call.is_late, after_s=self._seconds))
+        self._open.enter_context(cancelled_when(conn, self._call.is_overdue, after_s=self._seconds))
 
     def end_in_thread(self, error: BaseException | None) -> StepTimeout | None:
         """The block has ended, perhaps with *error*."""
         self._open.close()
-        return self._late(error) if self._call.is_late() else None
+        return self._late(error) if self._call.is_overdue() else None
 
     def _late(self, error: BaseException | None) -> StepTimeout | None:
         """The error for a block that has ended after its limit. None if it keeps its own."""

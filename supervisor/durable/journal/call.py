@@ -158,7 +158,7 @@ class Call:
         assert self.step is not None
         return self.step
 
-    def is_late(self) -> bool:
+    def is_overdue(self) -> bool:
         """Whether the present try has used up its time."""
         return time.monotonic() >= self.limit_at
 
