@@ -151,3 +151,20 @@ def test_after_an_undo_all_steps_of_a_pool_keep_the_keys_of_their_items(stage):
 
     stage.play(work, when_dead=handler("guesses.undo")(undo)).retry().done()
     assert sorted(keys[:2]) == sorted(keys[2:])
+
+
+@pytest.mark.parametrize("gathered", [False, True])
+def test_a_limit_of_the_job_hits_the_same_call_however_long_a_thread_takes(stage, gathered):
+    async def order(job: Job):
+        with suppress(TimeoutError):
+            async with job.timeout(0):
+                work = asyncio.get_running_loop().run_in_executor(None, threading.Event().wait, turned(job, 0.2, 0))
+                await (asyncio.gather(work) if gathered else work)
+                try:
+                    await job.wait_for("never")
+                finally:
+                    await job.step("tidy", stage.do, "tidy")
+        await job.step("ship", stage.do, "ship")
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order).done() == ["tidy", "ship"]

@@ -87,6 +87,14 @@ class BranchStates:
             return False
         return branch.call is not None or self._task_rests(branch)
 
+    def awaits_busy_threads(self, branch: Branch) -> bool:
+        """Whether the task *branch* waits only for threads that are in no call. Their ends may have no places."""
+        threads = [one for one in self._all if one.parent is branch and one.pool is not None]
+        if not threads or any(one.call is not None for one in threads) or not self._of_the_run(branch.awaits):
+            return False
+        awaited = getattr(branch.awaits, "_children", [branch.awaits])
+        return not any(isinstance(one, asyncio.Task) and not one.done() for one in awaited)
+
     def may_look(self, branch: Branch) -> bool:
         """Whether *branch* goes on by itself. Quicker than `rests`: it does not ask for whom a task waits."""
         if branch.task is None or branch.call is not None:

@@ -120,8 +120,10 @@ class InferredConductor(Conductor):
 
     def _interrupt_tasks(self, interruption: Interruption) -> bool:
         """Cancel a branch that rests outside of a call, because it waits for tasks that `job` has not started."""
-        branch = interruption.branch
-        if branch.task is None or branch.call is not None or not BranchStates(self.tree).rests(branch):
+        branch, states = interruption.branch, BranchStates(self.tree)
+        if branch.task is None or branch.call is not None or not states.rests(branch):
+            return False
+        if states.awaits_busy_threads(branch):  # in another run they have ended by now
             return False
         interruption.tried.append(stand_in := Hold(branch))
         self.cancel(stand_in)
