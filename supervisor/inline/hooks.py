@@ -11,13 +11,11 @@ Elsewhere: running hooks (worker/hooks.py).
 
 from __future__ import annotations
 
-import contextvars
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.model.hooks import Hook, Hooks, StartHook, hooks
-from supervisor.worker.hooks import CallPlain, adopt
 
 if TYPE_CHECKING:
     from supervisor.model.handler import Handler
@@ -66,29 +64,3 @@ def _with_needed(starts: Iterable[StartHook[Any]]) -> set[Hook]:
             found.add(hook)
             left += hook.takes.values()
     return found
-
-
-def in_one_context(send: CallPlain) -> CallPlain:
-    """Return what calls the plain functions of one run by *send*, which leaves the event loop.
-
-    They see the context variables of the calling task, which takes over what they set. They all run in one context: a
-    hook can reset a variable after its `yield` only in the context in which it has set it.
-    """
-    context = contextvars.Context()
-
-    async def call_plain(call: Callable[[], Any]) -> Any:
-        context.run(adopt, contextvars.copy_context())
-
-        def guarded() -> tuple[Any, BaseException | None]:
-            try:
-                return context.run(call), None
-            except BaseException as error:  # a future does not take every error
-                return None, error
-
-        value, error = await send(guarded)
-        adopt(context)
-        if error is not None:
-            raise error
-        return value
-
-    return call_plain

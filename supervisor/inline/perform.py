@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import UnknownKind
 from supervisor.inline import own_loop
-from supervisor.inline.hooks import concerning, in_one_context, provided
+from supervisor.inline.hooks import concerning, provided
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
 from supervisor.model.inherited import handed_on_by_all
 from supervisor.model.outcome import Outcome
-from supervisor.worker.hooks import CallPlain, RunningHooks, directly
+from supervisor.worker.hooks import CallPlain, RunningHooks, directly, in_one_context
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run

@@ -82,8 +82,8 @@ class Handler(BoundHandler[P]):
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
         expects_steps: Whether its function may make steps, as far as its declaration shows.
-        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps: As they were given to
-            `handler`.
+        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: As they
+            were given to `handler`.
     """
 
     kind: str
@@ -118,6 +118,7 @@ class Handler(BoundHandler[P]):
     version: int | None
     steps: bool | None
     expects_steps: bool
+    main_thread: bool
 
     def __init__(
         self,
@@ -146,6 +147,7 @@ class Handler(BoundHandler[P]):
         replay: Replay | None = None,
         version: int | None = None,
         steps: bool | None = None,
+        main_thread: bool = False,
     ) -> None:
         super().__init__(self, EnqueueOptions())
         self.fn = self.written = fn
@@ -195,7 +197,9 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
         if not isinstance(steps, bool | None):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
-        self.replay, self.steps = replay, steps
+        if main_thread and self.is_async:
+            raise InvalidHandler(kind, "main_thread is for a plain def: an async def runs on the event loop")
+        self.replay, self.steps, self.main_thread = replay, steps, bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
         self._keys = with_braces({"unique_key": unique_key, **self.more})

@@ -106,6 +106,7 @@ def handler(
     replay: Replay | None = None,
     version: int | None = None,
     steps: bool | None = None,
+    main_thread: bool = False,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
@@ -166,6 +167,9 @@ def handler(
             begun a job, and a worker with an older one leaves that job to others.
         steps: False says that it makes no step, although it takes a `Job`: then nothing is patched for it. True says
             that it does, with a `Job` that it gets in another way than by a parameter.
+        main_thread: Run this plain function in the main thread of a worker, where it can use signals. Meanwhile that
+            worker starts no other job. If a worker imports such a handler, its event loop runs in another thread, and
+            plain start and stop hooks run in the main thread without a loop. Tests call it in their own thread.
         more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
             key applies to jobs that get the key by `.at(concurrency_key=...)`.
 
@@ -208,6 +212,7 @@ def handler(
             replay=replay,
             version=version,
             steps=steps,
+            main_thread=main_thread,
         )
         _register(made)
         return made

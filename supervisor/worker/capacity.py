@@ -39,6 +39,8 @@ class Capacity:
         self.slots = slots
         self.per_slot = 1
         """How many of the jobs that come next may start in one slot."""
+        self.keeps_spares = True
+        """Whether a few jobs may go on waiting here although they will not start in time."""
         self.moved_at = time.monotonic()
         """When a job last started or ended."""
         self._prefetch = PREFETCH if prefetch is None else prefetch
@@ -145,7 +147,7 @@ class Capacity:
             self._mean_s = max(self._mean_s, stuck_s)
             return 0
         in_time = int(self.slots * _KEPT_FOR_S / self._least_mean_s) if self._least_mean_s > 0 else waiting
-        return max(2 * self._prefetch, in_time)
+        return max(2 * self._prefetch, in_time) if self.keeps_spares else in_time
 
     def tick(self) -> None:
         """Begin a new period of measuring how long jobs run."""

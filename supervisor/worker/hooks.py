@@ -75,8 +75,9 @@ class RunningHooks:
         errors: What is called with failed attempts.
     """
 
-    def __init__(self, call: CallPlain = directly) -> None:
+    def __init__(self, call: CallPlain = directly, for_life: CallPlain | None = None) -> None:
         self.call = call
+        self._for_life = for_life or call  # calls plain start and stop hooks
         self.made: dict[StartHook[Any], Any] = _Made()
         self.around: tuple[Hook, ...] = ()
         self.errors: tuple[Hook, ...] = ()
@@ -111,7 +112,7 @@ class RunningHooks:
                     continue
                 on_begin(hook)
                 try:
-                    self.made[hook] = await self._begin(hook, call or self.call)
+                    self.made[hook] = await self._begin(hook, call or self._for_life)
                 except (Exception, SystemExit) as error:
                     raise StartFailed(hook, error) from error
             else:
@@ -133,7 +134,7 @@ class RunningHooks:
 
     async def _finish(self, hook: Hook, made: Any) -> None:
         """Run the rest of a start hook's generator, after its `yield`."""
-        over = await (anext(made, _NOTHING) if hook.is_async else self.call(lambda: next(made, _NOTHING)))
+        over = await (anext(made, _NOTHING) if hook.is_async else self._for_life(lambda: next(made, _NOTHING)))
         if over is not _NOTHING:
             raise RuntimeError("it yields twice")
 
@@ -149,7 +150,7 @@ class RunningHooks:
                 log.error("hook.failed", hook=hook.name, at="stop", reason=repr(error), exc_info=error)
 
     async def _call(self, hook: Hook, *arguments: Any) -> None:
-        answer = await self.call(lambda: hook.fn(*arguments, **self.given(hook)))
+        answer = await self._for_life(lambda: hook.fn(*arguments, **self.given(hook)))
         if inspect.iscoroutine(answer):
             await answer
 
@@ -375,3 +376,29 @@ def _unentered(hook: Hook) -> RuntimeError:
 
 def _yields_again(hook: Hook) -> RuntimeError:
     return RuntimeError(f"the middleware {hook.name} yields twice")
+
+
+def in_one_context(send: CallPlain) -> CallPlain:
+    """Return what calls the plain functions of one run by *send*, which leaves the event loop.
+
+    They see the context variables of the calling task, which takes over what they set. They all run in one context: a
+    hook can reset a variable after its `yield` only in the context in which it has set it.
+    """
+    context = contextvars.Context()
+
+    async def call_plain(call: Callable[[], Any]) -> Any:
+        context.run(adopt, contextvars.copy_context())
+
+        def guarded() -> tuple[Any, BaseException | None]:
+            try:
+                return context.run(call), None
+            except BaseException as error:  # a future does not take every error
+                return None, error
+
+        value, error = await send(guarded)
+        adopt(context)
+        if error is not None:
+            raise error
+        return value
+
+    return call_plain

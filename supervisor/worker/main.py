@@ -28,6 +28,7 @@ import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from supervisor import metrics
@@ -65,11 +66,13 @@ from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
-from supervisor.worker.hooks import RunningHooks
+from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.leftovers import programs
 from supervisor.worker.log_store import LogStore
+from supervisor.worker.main_thread import MainThread
+from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.progress import Progress
@@ -120,7 +123,9 @@ class Worker:
         board: Scoreboard,
         questions: socket.socket,
         handlers: Mapping[str, Handler[...]],
+        main_thread: MainThread | None = None,
     ) -> None:
+        self._main_thread = main_thread
         self._config = config
         self._settings = config.settings
         self._sock = sock
@@ -136,8 +141,8 @@ class Worker:
         self._deadline_moved = asyncio.Event()
         self._orphaned = False
         self._recycled = False
-        self._hooks = RunningHooks()
-        self._start_hooks = StartHooks(self._hooks, self._heed_sigterm)
+        self._hooks = RunningHooks(for_life=None if main_thread is None else in_one_context(main_thread.call_hook))
+        self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
 
     @property
     def left_s(self) -> float:
@@ -201,7 +206,8 @@ class Worker:
             keep_s=settings.keep_log_days * 86400.0,
         )
         log.copy_to(self._logs.keep if settings.keep_log_days else None)
-        self._executor = Executor(
+        executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread)
+        self._executor: Executor = executor(
             slots=settings.concurrency,
             prefetch=settings.prefetch,
             board=self._board,
@@ -256,9 +262,14 @@ class Worker:
             ticker.cancel()
 
     def _heed_sigterm(self) -> None:
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, lambda: self._drain(self._default_deadline(), "signal"))
-        programs.note_sigterm()
+        def drain() -> None:
+            self._drain(self._default_deadline(), "signal")
+
+        if self._main_thread is None:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, drain)
+            programs.note_sigterm()
+        else:
+            self._main_thread.on_sigterm = drain
 
     async def _until_draining(self) -> None:
         try:

@@ -195,7 +195,7 @@ def sigterm_may_follow(run: StartingRun, error: BaseException | None) -> bool:
 
 def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
     """Whether a SIGTERM to all processes may have ended a program that *run* has used. A thread may wait to know."""
-    if threading.current_thread() is not threading.main_thread() and sigterm_may_follow(run, error):
+    if asyncio._get_running_loop() is None and sigterm_may_follow(run, error):
         time.sleep(SIGNAL_SPREAD_S)
     return _got_sigterm and (_marks is None or _marks.shared or (run.together or (run,))[0].programs is not None)
 

@@ -12,9 +12,11 @@ import os
 import signal
 import socket
 import sys
+import threading
 import traceback
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Final, NoReturn
 
 import uvloop
 
@@ -22,7 +24,7 @@ from supervisor import compatibility, metrics
 from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
-from supervisor.runtime import exit_codes, log
+from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import handles, resident_bytes
 from supervisor.wire import program_marks
@@ -34,6 +36,7 @@ from supervisor.wire.messages import (
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.main import Worker, WorkerConfig
+from supervisor.worker.main_thread import MainThread
 
 _LEAST_EXIT_S: Final = 0.5
 
@@ -43,13 +46,15 @@ logger = get_logger("worker")
 def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
     """The function that a worker process runs; it never returns."""
     settings = config.settings
-    code = exit_codes.SOFTWARE
-    try:
+    with _exit_if_failed(config, board):
         forks.ignore_signals()
         log.configure(settings.log_format, settings.log_level, adopt=False)
         log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         compatibility.expect(config.as_release)
         replay.use(config.settings.replay)
+        this_worker.facts = this_worker.WorkerFacts(
+            config.number, config.database_url, settings.schema_, config.metrics_dir
+        )
         metrics.setup(config.metrics_dir, f"w{config.number}")
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())
@@ -67,15 +72,26 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         failure = preload.failure
         if failure is not None:
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
-            code = exit_codes.CONFIG
-        else:
-            code = _run_loop(config, sock, board, questions, registry())
+            _exit(exit_codes.CONFIG)
+        _run_loop(config, sock, board, questions, registry())
+
+
+@contextmanager
+def _exit_if_failed(config: WorkerConfig, board: Scoreboard) -> Iterator[None]:
+    try:
+        yield
     except BaseException:
-        logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
-        board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
-        code = exit_codes.SOFTWARE
-    finally:
+        try:
+            logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
+            board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
+        finally:
+            _exit(exit_codes.SOFTWARE)
+
+
+def _exit(code: int) -> NoReturn:
+    try:
         log.flush(1.0)
+    finally:
         os._exit(code)
 
 
@@ -85,17 +101,33 @@ def _run_loop(
     board: Scoreboard,
     questions: socket.socket,
     handlers: Mapping[str, Handler[...]],
-) -> int:
+) -> NoReturn:
     before = forks.descriptors()
     loop = uvloop.new_event_loop()
-    asyncio.set_event_loop(loop)
     loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
     programs.use_loop(loop)
-    worker = Worker(config, sock, board, questions, handlers)
-    code = _run_until_done(loop, loop.create_task(worker.main()))
-    exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
-    programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
-    return code
+    main_thread = MainThread(loop) if any(handler.main_thread for handler in handlers.values()) else None
+    worker = Worker(config, sock, board, questions, handlers, main_thread)
+    main = loop.create_task(worker.main())
+    code: int = exit_codes.SOFTWARE
+
+    def run() -> None:
+        nonlocal code
+        with _exit_if_failed(config, board):
+            asyncio.set_event_loop(loop)
+            code = _run_until_done(loop, main)
+
+    def leave() -> NoReturn:
+        with _exit_if_failed(config, board):
+            if threading.current_thread() is threading.main_thread():  # otherwise a handler still has it
+                exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
+            programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
+        _exit(code)
+
+    if main_thread is not None:
+        main_thread.serve(run, leave)
+    run()
+    leave()
 
 
 def _run_until_done(loop: asyncio.AbstractEventLoop, main: asyncio.Task[int]) -> int:

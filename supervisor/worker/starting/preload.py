@@ -38,7 +38,7 @@ from supervisor import compatibility, metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.patches import exit_functions, programs, seeds
-from supervisor.runtime import exit_codes
+from supervisor.runtime import exit_codes, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
@@ -91,6 +91,7 @@ def _import_here() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # a worker may be killed: what handlers print would be lost
     leave_root_logger()
+    this_worker.imports_handlers = True
     try:
         for module in _modules:
             import_handlers([module])

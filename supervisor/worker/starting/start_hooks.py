@@ -30,9 +30,9 @@ class _Leave(BaseException):
 
 
 class StartHooks:
-    """The start of one worker. *heed_sigterm* gives SIGTERM back to the event loop."""
+    """The start of one worker. *heed_sigterm* gives SIGTERM back to the event loop; None: no hook blocks that."""
 
-    def __init__(self, running: RunningHooks, heed_sigterm: Callable[[], None]) -> None:
+    def __init__(self, running: RunningHooks, heed_sigterm: Callable[[], None] | None) -> None:
         self._running = running
         self._heed_sigterm = heed_sigterm
         self._limit: asyncio.Timeout | None = None
@@ -45,7 +45,9 @@ class StartHooks:
             async with asyncio.timeout(None) as self._limit:
                 try:
                     await self._running.start(
-                        found, on_begin=lambda hook: send(Starting(hook.name, hook.timeout)), call=self._call_plain
+                        found,
+                        on_begin=lambda hook: send(Starting(hook.name, hook.timeout)),
+                        call=self._call_plain if self._heed_sigterm else None,
                     )
                 finally:
                     self._limit = None
@@ -77,6 +79,7 @@ class StartHooks:
         def leave(*_: object) -> None:
             raise _Leave
 
+        assert self._heed_sigterm is not None
         signal.signal(signal.SIGTERM, leave)
         try:
             return call()

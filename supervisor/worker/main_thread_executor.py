@@ -1,0 +1,59 @@
+"""The executor of a worker that has handlers with `main_thread=True`. Other workers run nothing of this.
+
+Always true: while such a job runs, the worker starts no other one; those that run already go on. After such a job it
+claims as if it had one slot, because the next jobs are probably of that sort too, and other workers may be idle.
+
+Elsewhere: the thread (main_thread.py).
+"""
+
+from typing import Any
+
+from supervisor.model.handler import Handler
+from supervisor.worker.executor import Executor
+from supervisor.worker.main_thread import MainThread
+from supervisor.worker.run import Run
+
+
+class MainThreadExecutor(Executor):
+    """Takes the arguments of `Executor` after *main*."""
+
+    def __init__(self, main: MainThread, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._main, self._others = main, self._threads
+        self._all_slots = self._capacity.slots
+        self._in_main: Run | None = None
+        self._one_by_one = True
+        self._capacity.slots, self._capacity.keeps_spares = 1, False
+
+    @property
+    def slots_used(self) -> int:
+        """How many of `slots` are taken."""
+        used = len(self.running) - self._sharing_slots
+        return int(self._in_main is not None or used >= self._all_slots) if self._one_by_one else used
+
+    def room(self) -> int:
+        """How many jobs to claim now."""
+        return 0 if self._is_paused() else self._capacity.room(self.slots_used, len(self._backlog), len(self.running))
+
+    def set_slots(self, slots: int) -> None:
+        """Run at most *slots* jobs at once from now on."""
+        self._all_slots = slots
+        super().set_slots(min(slots, 1))
+
+    def fill(self) -> None:
+        """Start jobs from the backlog, up to the first one that takes the main thread."""
+        if self._in_main is None:
+            self._capacity.slots = self._all_slots
+            super().fill()
+            self._capacity.slots = min(self._all_slots, 1) if self._one_by_one else self._all_slots
+
+    def _begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
+        super()._begin(run, handler, timeout, first)
+        self._one_by_one = handler.main_thread
+        if handler.main_thread:
+            self._in_main, self._threads, self._capacity.slots = first, self._main, 1
+
+    def _leave_slot(self, run: Run) -> None:
+        super()._leave_slot(run)
+        if run is self._in_main:
+            self._in_main, self._threads = None, self._others
