@@ -18,6 +18,7 @@ from asyncpg.pool import PoolConnectionProxy
 from supervisor.adapters.base import IN_TRANSACTION, AsyncAdapter
 from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten, keeps_session
 from supervisor.errors import InvalidJob
+from supervisor.runtime import direct_hosts
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Rows, Statement
@@ -72,8 +73,7 @@ class AsyncpgAdapter(AsyncAdapter):
     async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
         match instruction:
             case Listen(channel):
-                # asyncpg does not tell its host, so SUPERVISOR_DIRECT_HOSTS cannot apply.
-                [(self._listens,)] = await self.fetch(keeps_session(self._conn.get_server_pid(), "", 0))
+                self._listens = await self._keeps_session()
                 if self._listens:
                     await self._conn.add_listener(channel, self._heard)
                 self._added = self._listens
@@ -94,6 +94,21 @@ class AsyncpgAdapter(AsyncAdapter):
             case _:
                 await super()._take_driver(instruction)
         return None
+
+    async def _keeps_session(self) -> bool:
+        if (await self.fetch(keeps_session(self._conn.get_server_pid(), "", 0)))[0][0]:
+            return True
+        if not hasattr(self._conn, "add_query_logger"):  # before asyncpg 0.29
+            return False
+        # Only a logger of queries is told the address: a path, or a host and a port.
+        logged: asyncio.Queue[Any] = asyncio.Queue()
+        self._conn.add_query_logger(logged.put_nowait)
+        try:
+            await self._conn.execute("select")
+        finally:
+            self._conn.remove_query_logger(logged.put_nowait)
+        address = (await logged.get()).conn_addr
+        return direct_hosts.has(*address) if isinstance(address, tuple) else direct_hosts.has(address, 0)
 
     def _heard(self, *_: object) -> None:
         self._news.set()

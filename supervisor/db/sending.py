@@ -31,7 +31,7 @@ _NAMED: Final = re.compile(r"%\((\w+)\)s")
 
 def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Send the statement *name* of queries/*.sql and return its rows. Arrays are passed as texts: `{1,2}`."""
-    text, names = _positional(name, schema)
+    text, names = positional(name, schema)
     return _sent(schema, Statement(text, tuple([arguments[one] for one in names])))
 
 
@@ -72,7 +72,7 @@ def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:
 
 
 @cache
-def _positional(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
+def positional(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
     """The statement with positional parameters, and the names of the parameters in this order."""
     text = statement(name, schema).decode()
     return _NAMED.sub("%s", text), tuple(_NAMED.findall(text))

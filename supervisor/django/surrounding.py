@@ -10,8 +10,8 @@ If several databases could have the task and none of them is the inner one, it i
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
 the usual one: the task would wait there for ever. But if the usual one depends on the tenant or the worker, it gets no
-task of another tenant. Without a router, a queue that Django's `migrate` has made does not show that it is wanted. In
-other doubtful cases the task commits with its transaction, and the caller is warned.
+task of another tenant. Without a router, a queue that Django's `migrate` has made does not show that it is wanted,
+unless release 0.3.0 has had it. In other doubtful cases the task commits with its transaction, with a warning.
 
 Elsewhere: the order of the blocks (patches/django_nesting.py).
 """
@@ -28,9 +28,10 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
-from supervisor import adapters
+from supervisor import adapters, compatibility
 from supervisor.adapters.django import divert
 from supervisor.db.queries import tasks as tasks_sql
+from supervisor.db.statements import queue_schema
 from supervisor.django.aliases import are_same
 from supervisor.django.database import LABEL, belongs, has_tenant_databases, is_always, queue_alias, routed, was_served
 from supervisor.errors import InvalidJob
@@ -133,7 +134,7 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
     if served or (alias != DEFAULT_DB_ALIAS and not is_always(usual)):  # the usual queue may be another tenant's
         return True
     if not ((belongs(usual) and was_served(usual)) or _has_apps_of_its_own(alias)):
-        if router.routers or not _is_a_side_effect(alias):
+        if router.routers or not _is_a_side_effect(alias) or _is_of_0_3(alias):
             return True
         divert(alias, usual)
     if warn:
@@ -154,6 +155,13 @@ def _is_a_side_effect(alias: str) -> bool:
     if MigrationLoader.migrations_module(LABEL)[0] is None:  # as in tests without migrations
         return True
     return any(app == LABEL for app, _ in MigrationRecorder(connections[alias]).applied_migrations())
+
+
+def _is_of_0_3(alias: str) -> bool:
+    """Whether the project is known to expect that release, which lets the task wait in *alias*."""
+    if (release := compatibility.chosen()) is not None:
+        return release == "0.3"
+    return bool(adapters.of(connections[alias]).run(tasks_sql.may_be_of_0_3(queue_schema(None))))
 
 
 def _has_apps_of_its_own(alias: str) -> bool:

@@ -11,7 +11,10 @@ import pytest
 from psycopg import errors
 
 from supervisor import get_job
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.client.enqueueing import enqueue, enqueue_many
+from supervisor.db.queries import forecast, tasks
+from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.rights import LOOKUPS
@@ -19,6 +22,8 @@ from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, R
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.new_job import NewJob
 from tests.db.shared import shares_db
+from tests.db.test_lent_connections import claimed, ending
+from tests.e2e.test_cli import Cli
 from tests.support import logins
 from tests.support.database import Database
 from tests.support.queue import Holder
@@ -516,3 +521,25 @@ def test_logins_that_may_only_read_tables_can_show_a_job(db: Database, roles: Ro
         with psycopg.connect(db.server.superuser_conninfo(db.name, options=f"-crole={role}")) as conn:
             assert get_job(conn, job).status == "queued"
             assert not may(conn, "select supervisor.enqueue('k')")
+
+
+def test_so_can_one_that_gets_its_right_after_the_migration(db, roles, tmp_path):
+    holder, [done] = claimed(db, 1)
+    with db.connect() as conn:
+        assert send_last_sync(conn, db.schema, ending(holder, done, "7"))
+    ids = [done.id, db.value("select id from supervisor.enqueue('k')")]
+    login = roles.name_of(address := roles.login())
+    db.execute(
+        f"grant usage on schema supervisor to {login}; grant select on all tables in schema supervisor to {login}"
+    )
+
+    def seen(conn):
+        run = PsycopgAdapter(conn).run
+        jobs = [(get_job(conn, one), run(tasks.job(db.schema, one))) for one in ids]
+        return jobs, run(forecast.recent(db.schema)).times
+
+    with psycopg.connect(address) as conn:
+        assert not may(conn, "select supervisor.jobs_of('{1}')")
+        assert seen(conn) == seen(db.connect())
+    shown = Cli(tmp_path, SUPERVISOR_DATABASE_URL=address)("jobs", "story", str(done.id))
+    assert shown.code == 0, shown

@@ -164,6 +164,18 @@ def test_without_a_router_a_queue_that_django_made_by_the_way_takes_no_task(queu
     assert enqueue_in("two").id.startswith("two:")
 
 
+@pytest.mark.parametrize("known_by", ["database", "variable"])
+def test_in_a_project_of_0_3_that_queue_still_takes_it(queues, monkeypatch, known_by):
+    call_command("migrate", "supervisor", database="two", verbosity=0)
+    if known_by == "database":
+        queues["two"].execute("update supervisor.migration set functions_by = '0.3.0' where version = 42")
+    else:
+        monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.3")
+    with pytest.warns(RuntimeWarning, match="waits in the queue of 'two'"):
+        assert enqueue_in("two").id.startswith("two:")
+    assert with_jobs(queues) == ["two"]
+
+
 def test_a_result_names_its_database(queues):
     first = add.enqueue(40, 2)
     second = enqueue_in("two")

@@ -13,11 +13,13 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from supervisor import Results, cancel_jobs, enqueue, result_of, stream_of
+from supervisor import Results, adapters, cancel_jobs, enqueue, result_of, stream_of
+from supervisor.adapters.operation import Listen, Statement
 from supervisor.db.queries.demo import lab_database
 from supervisor.db.schema import late_indexes
 from supervisor.db.schema.migrate import migrate
 from supervisor.errors import DatabaseUnavailable, JobCancelled, SettingsInvalid
+from supervisor.runtime import direct_hosts
 from tests.e2e.test_cli import Cli
 from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
@@ -142,6 +144,21 @@ def test_an_application_knows_the_direct_hosts_without_reading_settings():
     asks = "from supervisor.runtime.direct_hosts import has; print(has('db', 1), has('proxy', 6432), has('proxy', 1))"
     env = {**os.environ, "SUPERVISOR_DIRECT_HOSTS": "DB, proxy:6432"}
     assert subprocess.check_output([sys.executable, "-c", asks], env=env, text=True) == "True True False\n"
+
+
+@pytest.mark.parametrize("named", [True, False])
+async def test_asyncpg_listens_behind_a_proxy_that_is_named_as_direct(db, monkeypatch, named):
+    def listening():
+        return (yield Listen("news")), len((yield Statement("select pg_listening_channels()")))
+
+    with PgBouncer(db.server, mode="session") as proxy:
+        monkeypatch.setattr(direct_hosts, "_named", {f"127.0.0.1:{proxy.port if named else 1}"})
+        words = conninfo_to_dict(proxy.conninfo(db.name))
+        conn = await asyncpg.connect(database=words.pop("dbname"), **words)
+        try:
+            assert await adapters.of(conn).run(listening()) == (named, int(named))
+        finally:
+            await conn.close()
 
 
 def test_an_index_is_not_waited_for_without_a_limit(db, pooled):

@@ -15,6 +15,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.db.arrays import numbers
+from supervisor.db.queries.lookups import permitted
 from supervisor.db.sending import moment, send
 from supervisor.db.statements import statement
 
@@ -42,11 +43,12 @@ def _text(schema: str) -> str:
 
 def details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
     """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
+    text = yield from permitted(schema, _text(schema))
     return [
         _with_times(json.loads(job))
         | dict(zip(_TEXTS, texts, strict=True))
         | {"steps": [_with_times(step) for step in json.loads(steps or "[]")]}
-        for job, steps, *texts in (yield from send(schema, _text(schema), numbers(ids)))
+        for job, steps, *texts in (yield from send(schema, text, numbers(ids)))
     ]
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.queries import queues as queues_sql
+from supervisor.db.queries.lookups import look_up
 from supervisor.db.sending import ask
 from supervisor.model.forecast import Forecast, ForecastFacts, Load, forecast
 
@@ -41,7 +42,7 @@ class Recent(NamedTuple):
 
 def recent(schema: str) -> Operation[Recent]:
     """Read the runs that ended lately."""
-    rows = yield from ask(schema, "recent_runs", pages=_MOST_PAGES)
+    rows = yield from look_up(schema, "recent_runs", pages=_MOST_PAGES)
     return Recent([Load(*row[:5]) for row in rows], [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
 
 
@@ -52,7 +53,7 @@ async def recent_async(conn: AsyncConnection, schema: str) -> Recent:
 
 def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     """Estimate when a job will run."""
-    rows = yield from ask(schema, "forecast_job", id=job_id)
+    rows = yield from look_up(schema, "forecast_job", id=job_id)
     if not rows:
         return Forecast(unknown=f"there is no job {job_id}")
     now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, slots = rows[0]

@@ -20,7 +20,9 @@ from psycopg import Connection, errors
 from psycopg.rows import dict_row, tuple_row
 from psycopg.types.json import set_json_loads
 
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
+from supervisor.db.queries.lookups import permitted
 from supervisor.db.schema import naming
 from supervisor.db.statements import statement
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorError
@@ -91,13 +93,13 @@ def show_job(conn: Connection, schema: str, job_id: int, *, most: int | None = N
     """
     with conn.cursor(row_factory=dict_row) as cur:
         set_json_loads(read_json, cur)
-        return cur.execute(statement("show_job", schema), {"id": job_id, "most": most}).fetchone()
+        return cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": most}).fetchone()
 
 
 def job_names(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:
     """The kind and the status of those of these jobs that exist, by id."""
     with conn.cursor(row_factory=dict_row) as cur:
-        return {row["id"]: row for row in cur.execute(statement("job_names", schema), {"ids": sorted(set(ids))})}
+        return {row["id"]: row for row in cur.execute(_lookup(conn, schema, "job_names"), {"ids": sorted(set(ids))})}
 
 
 def job_steps(
@@ -108,7 +110,11 @@ def job_steps(
     `supervisor.story` puts them into words.
     """
     with conn.cursor(row_factory=dict_row) as cur:
-        return cur.execute(statement("job_steps", schema), {"id": job_id, "most": most, "chars": chars}).fetchall()
+        return cur.execute(_lookup(conn, schema, "job_steps"), {"id": job_id, "most": most, "chars": chars}).fetchall()
+
+
+def _lookup(conn: Connection, schema: str, name: str) -> bytes:
+    return PsycopgAdapter(conn).run(permitted(schema, statement(name, schema).decode())).encode()
 
 
 def read_json(text: str | bytes) -> Any:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from supervisor.db.sending import ask, send
+from supervisor.db.queries.lookups import look_up
+from supervisor.db.sending import send
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.runtime.encryption import key_of, open_
 
@@ -21,7 +22,7 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
 
     Raises CannotDecrypt.
     """
-    rows = yield from ask(schema, "task_job", id=job_id)
+    rows = yield from look_up(schema, "task_job", id=job_id)
     if not rows:
         return None
     found: dict[str, Any] = json.loads(rows[0][0])
@@ -46,3 +47,11 @@ def was_served(schema: str) -> Operation[bool | None]:
     """Whether a service has ever run this queue. None if there is no such queue of this release."""
     [(exists,)] = yield from send(schema, "select to_regprocedure({schema_literal} || '.was_served()') is not null")
     return bool((yield from send(schema, "select {schema}.was_served()"))[0][0]) if exists else None
+
+
+def may_be_of_0_3(schema: str) -> Operation[bool]:
+    """Whether release 0.3.0 has installed or upgraded this queue. Also true if the caller may not read that."""
+    [(may_see,)] = yield from send(schema, "select has_table_privilege('{schema}.migration', 'select')")
+    return not may_see or bool(
+        (yield from send(schema, "select 1 from {schema}.migration where functions_by ^@ '0.3.'"))
+    )

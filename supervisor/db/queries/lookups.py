@@ -1,0 +1,44 @@
+"""Lets a login read jobs that may select from the tables, but call no function. A DBA may have granted just that.
+
+Its statements get a plain query in place of each lookup. That finds the same rows, but locks every day of the history.
+
+Elsewhere: the lookups (schema/functions/016_lookup.sql); who may call them (schema/rights.py).
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.db.sending import positional, send
+from supervisor.db.statements import render
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation, Rows
+
+_MAY_CALL: Final = "select has_function_privilege('{schema}.done_at(bigint[])', 'execute')"
+_PLAIN: Final = {
+    "jobs_of": "select * from {schema}.jobs where id = any (ARGUMENTS)",
+    "done_jobs": "select * from {schema}.history where id = any (ARGUMENTS)",
+    "done_lately": """
+        select h.queue, h.priority, h.kind, h.started_at,
+               extract(epoch from h.finished_at - h.started_at)::float8 as took_s
+          from (values (ARGUMENTS)) p (since, before, page), {schema}.history h
+         where h.finished_at >= p.since and h.finished_at < p.before and h.started_at is not null
+           and h.ctid >= ('(' || p.page || ',0)')::tid""",
+}
+_CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN)})\((.+?)\)(?= \w)', re.DOTALL)  # an alias follows it
+
+
+def permitted(schema: str, text: str) -> Operation[str]:
+    """Our statement *text*, in a form that the caller may run. A refusal would end the caller's transaction."""
+    [(may_call,)] = yield from send(schema, _MAY_CALL, often=True)
+    if may_call:
+        return text
+    return render(_CALL.sub(lambda call: f"({_PLAIN[call[1]].replace('ARGUMENTS', call[2])})", text), schema)
+
+
+def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
+    """Do what `ask` does, for a statement that calls no other functions than lookups."""
+    text, names = positional(name, schema)
+    return (yield from send(schema, (yield from permitted(schema, text)), *[arguments[one] for one in names]))
