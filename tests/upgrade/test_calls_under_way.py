@@ -94,7 +94,7 @@ def held(db, calls, *, warm):
 
     with ThreadPoolExecutor(len(calls)) as pool, db.connect(autocommit=False) as migration:
         migration.execute(upgrade_of(db))
-        migration.execute("lock supervisor.job, supervisor.gated")
+        migration.execute("lock supervisor.job, supervisor.gated, supervisor.need")
         begun = {name: pool.submit(outcome, conns[name], call) for name, call in calls.items()}
         db.wait_for(WAITING, len(calls))
     return {name: call.result() for name, call in begun.items()}
@@ -191,9 +191,28 @@ def test_a_check_of_the_gates_admits_the_jobs(old, across_the_migration, first):
     gates = ["parents", "order", "concurrency", "rate"]
     jobs = [(old.value(enqueue(GATES[gate], key)),) for gate in gates[gates.index(first) :] for key in "ab"]
 
-    check = CHECK_GATES.replace("pass_gates", "pass_notes")  # pass_gates would leave the check to its next call
-    assert across_the_migration({"check": check}) == {"check": [(len(jobs),)]}
+    calls = {"gates": CHECK_GATES, "notes": CHECK_GATES.replace("pass_gates", "pass_notes")}
+    # The migration has the lock of the gates. So pass_gates waits only to read the needs, and says "not checked".
+    assert across_the_migration(calls) == {"gates": [(-1,)], "notes": [(len(jobs),)]}
 
+    assert old.rows("select id from supervisor.job where run_at <= now() order by id") == jobs
+
+
+def test_a_migration_waits_for_a_check_of_the_gates_that_has_begun(old):
+    jobs = [(old.value(enqueue(gate, "a")),) for gate in GATES.values()]
+    migration = old.connect(autocommit=False)
+    waits = "select wait_event in ('advisory', 'PgSleep') from pg_stat_activity where pid = %s"
+
+    with ThreadPoolExecutor(2) as pool, old.connect(autocommit=False) as holder:
+        holder.execute("lock supervisor.gate_note")
+        check = pool.submit(old.connect().execute, CHECK_GATES)
+        old.wait_for(WAITING, 1)
+        upgrade = pool.submit(migration.execute, upgrade_of(old))
+        old.wait_for(waits, True, 30, [migration.info.backend_pid])
+    upgrade.result()
+    migration.commit()
+
+    assert check.result().fetchall() == [(len(jobs),)]
     assert old.rows("select id from supervisor.job where run_at <= now() order by id") == jobs
 
 
@@ -218,7 +237,7 @@ def test_the_script_gives_up_after_the_callers_lock_timeout_and_leaves_that_sett
     migration = old.connect(autocommit=False)
     with old.connect(autocommit=False) as holder:
         holder.execute("select from supervisor.job")
-        with pytest.raises(psycopg.errors.LockNotAvailable):
+        with pytest.raises(psycopg.errors.LockNotAvailable, match=r"pid \d+.*autocommit_block"):
             migration.execute(f"set local lock_timeout = '300ms'; {upgrade_of(old)}")
     migration.rollback()
 

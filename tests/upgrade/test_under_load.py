@@ -3,15 +3,20 @@
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import psycopg
 import pytest
+import sqlalchemy
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 
 from supervisor.db.schema import migrate as migrating
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.script import script
 from supervisor.db.statements import render
 from supervisor.errors import DatabaseUnavailable
+from tests.support.libraries import url
 from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
@@ -29,11 +34,17 @@ WAYS = [
 
 
 def upgrade(db, release, way):
+    """Return the warnings. A script runs in Alembic: as the manual says, or in its transaction."""
     if way == "command":
         migrate(db.conninfo)
-    else:
-        with db.connect(autocommit=way == "script") as conn:
-            conn.execute(script("supervisor", releases.SCHEMAS[release]))
+        return []
+    said = []
+    with sqlalchemy.create_engine(url(db, "psycopg"), poolclass=sqlalchemy.NullPool).connect() as conn:
+        conn.connection.add_notice_handler(lambda one: said.append((one.severity_nonlocalized, one.message_primary)))
+        context = MigrationContext.configure(conn)
+        with context.begin_transaction(), context.autocommit_block() if way == "script" else nullcontext():
+            Operations(context).execute(script("supervisor", releases.SCHEMAS[release]))
+    return [text for severity, text in said if severity == "WARNING"]
 
 
 @pytest.mark.timeout(180)
@@ -48,10 +59,11 @@ def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, rel
         with Traffic(db, ENQUEUES if way == "transaction" else ANYTHING, seed) as traffic:
             wait_until(lambda: len(traffic.added) > 30, 30, "the clients are at work")
             began = time.monotonic()
-            upgrade(db, release, way)
+            warnings = upgrade(db, release, way)
             took_s = time.monotonic() - began
         print(f"{release} by {way}: took {took_s:.1f} s; the longest call {max(traffic.waits_s):.2f} s")
         assert traffic.errors == []
+        assert any("autocommit_block" in text for text in warnings) == (way == "transaction")
         db.wait_for("select array_agg(id order by id) from supervisor.history", sorted(traffic.added), 60)
         assert service.stop() == 0
     assert db.value("select max(version) from supervisor.migration") == known_version()

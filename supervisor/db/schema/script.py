@@ -6,7 +6,8 @@ It is one statement, so that every driver can send it and no tool can apply half
 looks like a parameter to SQLAlchemy.
 
 It takes its locks as `migrate` does (locking.py), and tries for the caller's `lock_timeout`, or for a minute without
-one. The doors (door.py) need a commit before the migration, so a script inside of a transaction does without them.
+one. The doors (door.py) need a commit before the migration, so a script inside of a transaction does without them. It
+says so if supervisors run, and if it gives up.
 
 Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
 too leaves the functions of a newer release alone. It gives the settings of Citus back, because the caller's transaction
@@ -38,9 +39,17 @@ from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
 _PATIENCE_S: Final = 60
+_OUTSIDE: Final = "Run it outside of a transaction, as in autocommit_block() of Alembic, or run `supervisor migrate`"
+_WARNING: Final = f"""
+    if not may_commit and exists (select from pg_catalog.pg_stat_activity a
+                                   where a.datname = current_database() and a.application_name ^@ 'pg-supervisor') then
+        raise warning 'this upgrade is inside of a transaction while jobs run, so it may not get its locks, and calls '
+            'of the old release may fail meanwhile. {_OUTSIDE}';
+    end if;"""
 _BEGIN: Final = """\
 -- The schema of pg-supervisor {release}: {{schema}} from version {since} to {known}.
 -- Made by `supervisor migrate --sql`. It is one statement: all of it is applied, or nothing.
+-- Do jobs run meanwhile? {outside}.
 do $migrate$
 declare
     installed integer;
@@ -70,7 +79,7 @@ begin
     if may_commit then
         {alone}{preparation}
         commit;
-    end if;
+    end if;{warning}
     {alone}
     give_up_at := clock_timestamp() + patience;
     loop
@@ -133,7 +142,10 @@ _LAST: Final = """\
     exception when others then
         -- Only a lock that was not available, or a deadlock, is worth another try.
         if sqlstate not in ('55P03', '40P01') or clock_timestamp() > give_up_at then
-            if not may_commit then
+            if not may_commit and sqlstate in ('55P03', '40P01') then
+                raise exception using errcode = sqlstate,
+                    message = sqlerrm || '. Inside of a transaction, this script cannot make others wait. {outside}';
+            elsif not may_commit then
                 raise;
             end if;
             get stacked diagnostics error_code = returned_sqlstate, failure = message_text,
@@ -174,6 +186,8 @@ def script(
         citus_settings=citus.SETTINGS,
         alone="\n".join([one_at_a_time, citus.STAY_LOCAL, citus.refusals(schema, TABLES)]),
         preparation=migrate.preparation(schema) if since else "",
+        warning=_WARNING if since else "",
+        outside=_OUTSIDE,
         bookkeeping=migrate.BOOKKEEPING,
         patience_s=_PATIENCE_S,
         lock_wait_s=locking.LOCK_WAIT_S,
@@ -202,7 +216,7 @@ def script(
     name = "" if database_name is None else naming.naming(schema, database_name)
     made += _rights(schema, roles.additions if role_prefix is None else roles.grants)
     last = door.REMOVE + ownership.hand_over() + name + (expected_release.storing(as_release) if as_release else "")
-    end = _LAST.format(last=last, two_phase=citus.two_phase(schema, TABLES), remove_doors=door.REMOVE)
+    end = _LAST.format(last=last, two_phase=citus.two_phase(schema, TABLES), remove_doors=door.REMOVE, outside=_OUTSIDE)
     return made + statements.render(end, schema)
 
 
