@@ -35,7 +35,7 @@ POINTS: Final[Mapping[str, Point]] = {
     "handled_error": Point(
         "a handler answers a step's error by another step, then raises", "the job is retried", "the job is dead"
     ),
-    "caught_doubt": Point("a handler catches `InDoubt`", "it goes on", "the job is dead"),
+    "caught_refusal": Point("a handler catches `InDoubt` or `InvalidStep`", "it goes on", "the job is dead"),
     "lossy_value": Point(
         "a step's value would come back without a subclass, secret or field", "it is stored so", "the job is dead"
     ),
@@ -62,7 +62,7 @@ POINTS: Final[Mapping[str, Point]] = {
     "commit_in_sql": Point("a job's transaction sends `COMMIT` as SQL", "it commits early", "it is refused"),
     "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
     "detached_program": Point(
-        "a handler's program starts a daemon and exits", "that outlives the worker", "it needs `outlive`"
+        "a handler leaves a program in the background", "that outlives the worker", "it needs `outlive`"
     ),
     "rehearsal_files": Point("a rehearsed job changes a file", "the change stays", "it is refused"),
     "sql_limits": Point("SQL passes a value beyond Python's limits", "it is taken with a warning", "it is refused"),

@@ -21,6 +21,7 @@ Elsewhere: steps (durable/, above all series.py); the page for users (docs/agent
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
@@ -44,7 +45,13 @@ from pydantic_ai.durable_exec import (
     conversation_id_from_run_id,
     durable_unit_scope,
 )
-from pydantic_ai.exceptions import FallbackExceptionGroup, UnexpectedModelBehavior, UsageLimitExceeded
+from pydantic_ai.exceptions import (
+    FallbackExceptionGroup,
+    ModelAPIError,
+    ModelHTTPError,
+    UnexpectedModelBehavior,
+    UsageLimitExceeded,
+)
 from pydantic_ai.messages import (
     AgentStreamEvent,
     ModelMessage,
@@ -57,6 +64,7 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.tools import AgentDepsT
 
+from supervisor.durable.values.error_texts import FROM_TEXT
 from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
 from supervisor.model.steps import ROUND_HEADER, Series, StepName, Waiting, current_step
@@ -219,6 +227,16 @@ def _invalid(error: Exception) -> InvalidStep:
     return InvalidStep(_current().job.kind, "of an agent", f"its value cannot be stored, or no longer be read: {error}")
 
 
+def _with_fields(error: ModelAPIError) -> ModelAPIError:
+    """An error like one of which release 0.2.0 has stored only class and message. Retries and fallbacks read more."""
+    kind, message = error.__class__, str(error)
+    said = re.match(r"status_code: (\d+), model_name: (.*?), body: ", message)
+    plain = ModelHTTPError(int(said[1]), said[2]) if said else ModelAPIError("", message)
+    made = kind.__new__(kind, message)
+    vars(made).update(vars(plain), message=message)
+    return made
+
+
 class _Steps(JournalCallableOperationBackend[None]):
     """Runs each operation of an agent as a step of the job."""
 
@@ -242,7 +260,12 @@ class _Steps(JournalCallableOperationBackend[None]):
             run = _AgentRun(_current().series(for_parent=True), "")
         where = () if ctx is None else (ctx.run_step, ctx.tool_call_id)
         asks_model = isinstance(operation_id, ModelRequestId)
-        step, value = await run.step(name, body, *where, only_asks=asks_model)
+        try:
+            step, value = await run.step(name, body, *where, only_asks=asks_model)
+        except ModelAPIError as error:
+            if FROM_TEXT in vars(type(error)):
+                raise _with_fields(error) from error
+            raise
         if asks_model:
             run.answer = step
             if ctx is not None:

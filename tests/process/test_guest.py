@@ -182,7 +182,7 @@ def test_what_the_application_hides_reaches_neither_the_log_nor_the_database(db,
     assert (kept.count("[gone]"), "hush" in kept) == (2, False)
 
 
-@pytest.mark.parametrize(("release", "method", "left"), [("0.2", "forkserver", 2), ("0.3", None, 1)])
+@pytest.mark.parametrize(("release", "method", "left"), [("0.2", "forkserver", 3), ("0.3", None, 1)])
 def test_a_program_in_a_session_of_its_own_outlives_the_worker(look, release, method, left):
     code = """
         import multiprocessing

@@ -4,7 +4,7 @@ import asyncio
 
 from pydantic_ai import Agent, RunContext
 from pydantic_ai.capabilities import HandleDeferredToolCalls, RetryOnModelErrors
-from pydantic_ai.exceptions import ModelUnavailableError
+from pydantic_ai.exceptions import ModelHTTPError, ModelUnavailableError
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
 
@@ -35,6 +35,8 @@ async def think(messages, info):
     job = jobs[who.split()[0]]
     if job.headers.get("overloaded") and IS_OLD and job.id not in overloaded:
         overloaded.add(job.id)
+        if job.headers["overloaded"] == "http":
+            raise ModelHTTPError.for_category(ModelUnavailableError, status_code=503, model_name="parrot")
         raise ModelUnavailableError("parrot", "busy")
     did(who, f"thought {turn}")
     if turn < len(PLAN):

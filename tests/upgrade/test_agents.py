@@ -1,6 +1,7 @@
 """Jobs that release 0.2.0 has left in the middle of an agent's run go on, and repeat no call.
 
-Two kinds of job stop before any call instead: that release has stored neither whose step is whose, nor errors.
+Runs of one agent side by side stop before any call instead: that release has not stored whose step is whose, and may
+have given their approvals one token.
 """
 
 import json
@@ -21,6 +22,7 @@ CASES = [
     ({"runs": {"ann": "clerk"}}, {}),
     *(({"runs": TWO}, {"stop": stop}) for stop in ("ann weighed 2", "ann thought 1")),
     ({"runs": {"ann": "clerk", "bob": "boss"}, "together": True}, {}),
+    *(({"runs": {"ann": "clerk"}}, {"overloaded": how}) for how in ("plain", "http")),
 ]
 """The payload and the headers of each job that waits for its first approval, or has stopped before."""
 RESTING = "select count(*)::int from supervisor.job where lease is null and run_at > now() + interval '1 hour'"
@@ -56,27 +58,25 @@ def test_agents_go_on_where_the_previous_release_left_them(blank_db, tmp_path):
         jobs = {add(payload, headers): payload["runs"] for payload, headers in CASES}
         jobs[second := add({"runs": TWO}, {})] = TWO
         mixed = add({"runs": TWO, "together": True}, {})
-        retried = add({"runs": {"ann": "clerk"}}, {"overloaded": True})
-        db.wait_for(RESTING, len(jobs) + 2, 60)
+        db.wait_for(RESTING, len(jobs) + 1, 60)
         approve(db, conn, second)
         wait_until(lambda: len(tokens(db, second)) == 2, 30, "its second run waits")
-        db.wait_for(RESTING, len(jobs) + 2, 30)
+        db.wait_for(RESTING, len(jobs) + 1, 30)
     finally:
         before.close()
 
     new = releases.Release(ROOT, "this tree")
     checked = new.command(db, "check", "--json", "--handlers", "tests.upgrade.agent_handlers")
     unjudged = [one["count"] for one in json.loads(checked.stdout)["findings"] if one["level"] == "warning"]
-    assert (checked.returncode, unjudged) == (exit_codes.WARNINGS, [len(jobs) + 2]), checked.stdout
+    assert (checked.returncode, unjudged) == (exit_codes.WARNINGS, [len(jobs) + 1]), checked.stdout
 
     assert new.command(db, "migrate").returncode == 0
     db.execute(
         "select supervisor.reschedule_job(array[id], now()) from supervisor.job where headers::text like '%stop%'"
     )
-    unsure = "select count(*) from effects where job_id in (%s, %s)", [mixed, retried]
+    unsure = "select count(*) from effects where job_id = %s", [mixed]
     made = db.value(*unsure)
     approve(db, conn, mixed)
-    approve(db, conn, retried)
     after = service(ROOT, "new")
     try:
         after.start()
@@ -91,9 +91,8 @@ def test_agents_go_on_where_the_previous_release_left_them(blank_db, tmp_path):
         after.close()
 
     dead = dict(db.rows("select id, last_error from supervisor.jobs where status = 'dead'"))
-    assert dead.keys() == {mixed, retried}, dead
+    assert dead.keys() == {mixed}, dead
     assert "release 0.2.0 has not stored which use was whose" in dead[mixed]
-    assert "step 'clerk__model.request'" in dead[retried]
     assert db.value(*unsure) == made
     for job_id, runs in jobs.items():
         notes = Counter(note for (note,) in db.rows("select note from effects where job_id = %s", [job_id]))

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from supervisor import InDoubt, Job, Retry, Snooze, compatibility, handler
 from supervisor.db.schema import expected_release
 from supervisor.db.schema.migrate import migrate
-from supervisor.errors import SettingsInvalid
+from supervisor.errors import InvalidStep, SettingsInvalid
 from supervisor.testing import run
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
@@ -174,6 +174,33 @@ def test_a_handler_may_catch_a_doubt(kept, caught):
         kept.retry().error("in_doubt")
         kept.conn.execute("select supervisor.answer_step(%s, 'charge', '1')", [kept.id])
         assert kept.go().finish().done() == ["charge failed", "asked", "asked"]
+
+
+@pytest.mark.parametrize("caught", [InvalidStep, ()])
+@pytest.mark.parametrize("wrong", ["value", "name", "time", "nested", "jobs"])
+def test_a_handler_may_catch_a_refusal_of_a_step(kept, wrong, caught):
+    def order(job: Job):
+        calls = {
+            "value": lambda: job.step("open", lambda: kept.do("open") and object()),
+            "name": lambda: job.step("", kept.do, "never"),
+            "time": lambda: job.sleep("nap", -1),
+            "nested": lambda: job.step("open", lambda: kept.do("open") and job.step("inner", kept.do, "never")),
+            "jobs": lambda: job.gather("parts", [7]),
+        }
+        try:
+            calls[wrong]()
+        except caught:
+            job.step("ticket", kept.do, "ticket")
+        job.sleep("rest", DAY)
+
+    kept.play(order)
+    if caught:
+        assert kept.done() == ["open"] * (wrong in ("value", "nested")) + ["ticket"]
+    else:
+        kept.error("step")
+    if wrong == "value" and not caught:
+        kept.conn.execute("select supervisor.answer_step(%s, 'open', '1')", [kept.id])
+        assert kept.go().finish().done() == ["open"]
 
 
 def test_a_large_payload_from_sql_reaches_its_handler(kept):

@@ -15,6 +15,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
+from supervisor import compatibility
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running, upwards
@@ -213,7 +214,7 @@ class StepCaller:
     def _check_place(self, name: str) -> None:
         outer = inside_step.get()
         if isinstance(outer, Call) and outer.branch.tree is self._tree:
-            self.refuse(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
+            self.reject(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
         if self._cut_off is not None:
             reason = "asyncio has cancelled it, which a later run would not repeat"
             self.refuse(self._cut_off, f"{reason}. Write `async with job.timeout(seconds):`, or `branch.cancel()`")
@@ -263,12 +264,22 @@ class StepCaller:
         self.conductor.halt(error)
         raise error
 
+    def reject(self, name: str, reason: str) -> NoReturn:
+        """Refuse a call that release 0.2.0 has refused too, where its handler could go on."""
+        if self.may_catch():
+            raise InvalidStep(self.run.job.kind, name, reason)
+        self.refuse(name, reason)
+
+    def may_catch(self) -> bool:
+        """Whether the handler gets InDoubt or InvalidStep like any other error."""
+        return self._keys.by_number or compatibility.keeps("caught_refusal", self.run.job.kind)
+
     def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
         try:
             return check(*args, **options)
         except InvalidJob as error:
             reason = f"{error.field} {error.reason}"
-        self.refuse(name, reason)
+        self.reject(name, reason)
 
     # ---- on the event loop, or in a thread
 

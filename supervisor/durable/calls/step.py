@@ -73,9 +73,11 @@ class StepFunction:
         try:
             return self.form.decode(call.stored.value or "null")
         except Unstorable as error:
-            call.step = call.stored._replace(again="answer")
             again = f"supervisor jobs retry {self.steps.run.job.id} --from {call.label!r}"
             unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or run it again: {again}")
+            if self.steps.may_catch():
+                raise unfit from error
+            call.step = call.stored._replace(again="answer")
             yield conductor.stop_at(call, unfit, note=True)
 
     def _try(self) -> Procedure:
@@ -111,7 +113,11 @@ class StepFunction:
             try:
                 value = self.returned(value, one)
             except InvalidStep as unstorable:
-                yield conductor.stop_at(call, unstorable, note=True)
+                if not self.steps.may_catch():
+                    yield conductor.stop_at(call, unstorable, note=True)
+                call.error = InvalidStep(*unstorable.args)  # without its cause, which no later run could make again
+                call.ends("failed", stored_errors.encode(call.error), time.monotonic() - began, unstorable.reason)
+                call.step = call.stored._replace(again=None)
             yield conductor.end(call)
             return value
         yield from self._failed(raised, one)
@@ -171,9 +177,9 @@ class StepFunction:
 
     def _ends_the_run(self, error: BaseException, *, finding: bool) -> bool:
         """Whether the handler must not get *error*, because in memory it would not."""
-        if isinstance(error, InDoubt):
-            return not self.steps.conductor.journal.keeps("caught_doubt")
-        return finding or isinstance(error, InvalidStep)
+        if isinstance(error, InDoubt | InvalidStep):
+            return error is self.steps.conductor.halted or not self.steps.may_catch()
+        return finding
 
     def _failed(self, error: BaseException, one: Try) -> Procedure:
         call, conductor, began, finding = self.call, self.steps.conductor, one.began, one.finds

@@ -73,13 +73,13 @@ class WorkerSteps(Branching, Chance):
     ) -> Any:
         """Run *function* once, or give what came of it in an earlier run."""
         if not callable(function):  # a coroutine, as of step("charge", charge(order))
-            self.refuse(name, "give a function and its arguments: step(name, function, *args)")
+            self.reject(name, "give a function and its arguments: step(name, function, *args)")
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:
             form = form_of(function)
         except Unstorable as error:
-            self.refuse(name, str(error))
+            self.reject(name, str(error))
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
         is_followed = self.run.handler is not None and self.run.handler.when_dead is not None
@@ -110,7 +110,7 @@ class WorkerSteps(Branching, Chance):
         """Go on at *when*."""
         offset = getattr(when, "utcoffset", None)
         if offset is None or offset() is None:
-            self.refuse(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
+            self.reject(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
         call = self.new_call(name, "sleep", item=item)
         call.until = when
         return self.carry_out(call, self._wait(call))
@@ -159,7 +159,7 @@ class WorkerSteps(Branching, Chance):
         try:
             gather.check(self.run, name, jobs)
         except InvalidStep as error:
-            self.refuse(name, error.reason)
+            self.reject(name, error.reason)
         jobs = list(self._checked(name, with_inherited, jobs, self.run.job.headers))
         call = self.new_call(name, "jobs", item=item)
         texts = [f"{job.kind} {job.payload_json}" for job in jobs]

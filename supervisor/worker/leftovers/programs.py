@@ -130,8 +130,7 @@ class Programs:
         pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                session = os.getsid(pid)
-                if session in pids or (session != os.getsid(0) and compatibility.keeps("detached_program", kind)):
+                if os.getsid(pid) in pids or compatibility.keeps("detached_program", kind):
                     _marks.way.take(_marks.none, pid)
 
     async def gone(self, run: StartingRun) -> None:
