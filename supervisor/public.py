@@ -16,6 +16,7 @@ from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
 from supervisor.client.signals import remove_signal, signal
 from supervisor.client.streams import server_sent_events, stream_of
+from supervisor.control.correction import correct_job
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
 from supervisor.control.stacks import JobStack, job_stack
@@ -66,6 +67,7 @@ __all__ = [
     "__version__",
     "answer_step",
     "cancel_jobs",
+    "correct_job",
     "delete_jobs",
     "enqueue",
     "enqueue_batch",

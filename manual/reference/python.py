@@ -34,6 +34,7 @@ _WIDTH: Final = 88
 _TYPES: Final = {
     "model.connections": "UserConn",
     "attached.application": "ApplicationService",
+    "control.correction": "Corrected",
     "control.jobs": "Deleted Rescheduled",
     "control.reading": "ErrorInfo StepInfo",
     "control.selection": "JobFilter",

@@ -25,7 +25,7 @@ of the schema belong to pg-supervisor: you may look at the tables, but they can 
 FUNCTIONS: Final = {
     "Add jobs and events": ("enqueue", "enqueue_many", "enqueue_batch", "publish"),
     "Talk to jobs": ("signal", "remove_signal", "send", "send_or_start", "await_results"),
-    "Commands for jobs": ("cancel_jobs", "retry_jobs", "answer_step", "release_order", "delete_job"),
+    "Commands for jobs": ("cancel_jobs", "retry_jobs", "correct_job", "answer_step", "release_order", "delete_job"),
     "Queues and workers": ("pause_queue", "resume_queue", "set_queue", "unset_queue", "set_slots"),
     "Schedules": (
         "add_schedule", "remove_schedule", "pause_schedule", "resume_schedule", "run_schedule", "set_schedule",

@@ -23,6 +23,7 @@ from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
 from supervisor.cli.bulk_command import command
 from supervisor.cli.check import check
+from supervisor.cli.correct import correct
 from supervisor.cli.dashboard import dashboard
 from supervisor.cli.database import database
 from supervisor.cli.demo import demo
@@ -111,7 +112,7 @@ for _command in _commands:
     app.command()(_command)
 app.command("try")(try_)
 jobs.command("list")(list_)
-for _command in (show, story, logs, stack, send, unreceived, hand_on, answer, failures):
+for _command in (show, story, logs, stack, send, unreceived, hand_on, answer, correct, failures):
     jobs.command()(_command)
 for _kind in COMMANDS:
     jobs.command(_kind.name)(command(_kind))

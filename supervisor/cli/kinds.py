@@ -1,4 +1,4 @@
-"""Finds out which kinds the configured handlers declare.
+"""Finds out which kinds the configured handlers declare, and whether one of them takes a payload.
 
 It imports the handlers in a separate process. They are the user's code: their import may take long, print, start
 threads or end the process.
@@ -31,14 +31,24 @@ def import_problem(modules: Sequence[str], *, patience_s: float = PATIENCE_S) ->
     return "" if "kinds" in found else str(found.get("traceback") or found["reason"])
 
 
-def _ask(modules: Sequence[str], patience_s: float) -> dict[str, Any]:
+def check(modules: Sequence[str], kind: str, payload: str) -> bool:
+    """Do what `check_with_handler` does, with the handlers of *modules*. False if they cannot be imported."""
+    from supervisor.errors import InvalidJob
+
+    found = _ask(modules, PATIENCE_S, json.dumps([kind, payload]))
+    if "misfit" in found:
+        raise InvalidJob("arguments", found["misfit"])
+    return bool(found.get("checked"))
+
+
+def _ask(modules: Sequence[str], patience_s: float, job: str = "") -> dict[str, Any]:
     """Import *modules* in another process. Returns their kinds, or the reason why that failed."""
     path = os.pathsep.join([os.getcwd(), *filter(None, [os.environ.get("PYTHONPATH", "")])])
     try:
         done = subprocess.run(
             [sys.executable, "-m", "pg_supervisor.cli.kinds", *modules],
             env={**os.environ, "PYTHONPATH": path},
-            stdin=subprocess.DEVNULL,
+            input=job,
             capture_output=True,
             encoding="utf-8",
             errors="replace",
@@ -55,13 +65,19 @@ def _ask(modules: Sequence[str], patience_s: float) -> dict[str, Any]:
 
 
 def _answer(modules: Sequence[str]) -> None:
-    from supervisor.errors import HandlersFailed
+    from supervisor.control.correction import check_with_handler
+    from supervisor.errors import HandlersFailed, InvalidJob
     from supervisor.model.handler import registry
     from supervisor.worker.registry import import_handlers
 
+    job = sys.stdin.read()
     try:
         import_handlers(modules)
         document: dict[str, object] = {"kinds": sorted(registry())}
+        if job:
+            document["checked"] = check_with_handler(*json.loads(job))
+    except InvalidJob as error:
+        document = {"misfit": error.reason}
     except HandlersFailed as error:
         document = {"reason": str(error), "traceback": error.traceback_text}
     sys.stdout.write(f"\n{_MARK}{json.dumps(document)}\n")

@@ -10,11 +10,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.cli.error_report import wrong_use
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
-from supervisor.model.cron import read_line
+from supervisor.model.cron import read_timing
+from supervisor.runtime.formatting import length
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
+    from datetime import datetime
 
     from supervisor.db.queries.schedules import Schedule
     from supervisor.model.connections import SyncConn
@@ -26,6 +29,18 @@ By = Annotated[
     str | None,
     typer.Option(metavar="NAME", help="Who gives the command (default: your user name).", show_default=False),
 ]
+Expression = Annotated[
+    str | None,
+    typer.Option(metavar="EXPRESSION", help="Five fields, or six with the second first.", show_default=False),
+]
+Every = Annotated[
+    str | None, typer.Option(metavar="LENGTH", help="An interval in place of --cron: 90m, 2d.", show_default=False)
+]
+Jitter = Annotated[
+    str | None,
+    typer.Option(metavar="LENGTH", help="Its jobs are due up to so long after their ticks.", show_default=False),
+]
+_TICKS_SHOWN = 3
 _STYLES = {"open": "green", "paused": "yellow", "retired": "dim", "broken": "bold red"}
 
 
@@ -59,7 +74,11 @@ def list_(
     for one in found:
         table.add_row(
             output.cell(one.name, "bold"),
-            output.cell(one.cron + (" (set)" if one.set_at else "")),
+            output.cell(
+                one.cron
+                + (f", jitter {length(one.jitter_s)}" if one.jitter_s else "")
+                + (" (set)" if one.set_at else "")
+            ),
             output.cell(one.tz),
             output.cell(_missed(one.missed)),
             output.cell(_state(one), _STYLES[one.state]),
@@ -76,9 +95,9 @@ def add(
         str, typer.Argument(metavar="NAME", help="A new name, such as report:42, or one to change.", show_default=False)
     ],
     kind: Annotated[str, typer.Argument(metavar="KIND", help="The kind of its jobs.", show_default=False)],
-    cron: Annotated[
-        str, typer.Option(metavar="EXPRESSION", help="Five fields, or six with the second first.", show_default=False)
-    ],
+    cron: Expression = None,
+    every: Every = None,
+    jitter: Jitter = None,
     payload: Annotated[str, typer.Argument(metavar="[PAYLOAD-JSON]", help="The arguments of each job.")] = "{}",
     tz: Annotated[
         str | None, typer.Option(metavar="ZONE", help="A time zone (default: UTC).", show_default=False)
@@ -92,19 +111,24 @@ def add(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Add an entry for an existing handler, for instance one for each customer, or change it."""
-    from supervisor.control.schedules import add_schedule, read_missed
+    """Add an entry for an existing handler, such as one for each customer, or change it. Show its next ticks."""
+    from supervisor.control.schedules import add_schedule, next_ticks, read_missed
     from supervisor.model.payload import check_json
 
+    if cron is None and every is None:
+        raise wrong_use("--cron", "or --every must be given")
+    cron, tz = read_timing(cron, _seconds("--every", every), tz)
+    jitter_s = _seconds("--jitter", jitter)
     arguments = check_json(payload)
     most = read_missed(missed)
     policy = "skip" if most == 0 else most
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: add_schedule(
-            conn, name, kind, json.loads(arguments), cron=cron, tz=tz, missed=policy, queue=queue, schema=where
+            conn, name, kind, json.loads(arguments), cron=cron, tz=tz, missed=policy, queue=queue, jitter=jitter_s,
+            schema=where,
         ),
-        "added", "changed",
+        "added", "changed", next_ticks(cron, tz=tz, count=_TICKS_SHOWN),
     )  # fmt: skip
 
 
@@ -142,7 +166,7 @@ def pause(
     """Pause an entry: it adds no jobs until it is resumed. Runs during the pause do not count as missed."""
     from supervisor.control.schedules import check_command, pause_schedule
 
-    who = _by(by)
+    who = user_name(by)
     check_command(name, by=who)
     _send(
         name, dry_run, database_url, schema, as_json,
@@ -180,7 +204,7 @@ def run(
     from supervisor.cli.common import connection, load
     from supervisor.control.schedules import check_command, run_schedule
 
-    who = _by(by)
+    who = user_name(by)
     check_command(name, by=who)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
@@ -194,10 +218,9 @@ def run(
 
 def set_(
     name: ScheduleArgument,
-    cron: Annotated[
-        str | None,
-        typer.Option(metavar="EXPRESSION", help="Five fields, or six with the second first.", show_default=False),
-    ] = None,
+    cron: Expression = None,
+    every: Every = None,
+    jitter: Jitter = None,
     tz: Annotated[
         str | None, typer.Option(metavar="ZONE", help="A time zone, such as Europe/Paris.", show_default=False)
     ] = None,
@@ -216,20 +239,22 @@ def set_(
     as_json: Json = False,
 ) -> None:
     """Set when an entry runs, in place of what its handler declares. This stays until `unset`, also after a deploy."""
-    from supervisor.cli.error_report import wrong_use
     from supervisor.control.schedules import check_command, read_missed, set_schedule
 
-    if cron is None and tz is None and missed is None:
-        raise wrong_use("nothing to set:", "give --cron, --tz or --missed")
+    if all(one is None for one in (cron, every, jitter, tz, missed)):
+        raise wrong_use("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
     most = None if missed is None else read_missed(missed)
     policy = "skip" if most == 0 else most
-    if cron is not None:
-        cron, tz = read_line(cron, tz)
-    who = _by(by)
+    if cron is not None or every is not None:
+        cron, tz = read_timing(cron, _seconds("--every", every), tz)
+    jitter_s = _seconds("--jitter", jitter)
+    who = user_name(by)
     check_command(name, by=who, cron=cron, tz=tz, missed=most)
     _send(
         name, dry_run, database_url, schema, as_json,
-        lambda conn, where: set_schedule(conn, name, cron=cron, tz=tz, missed=policy, by=who, schema=where),
+        lambda conn, where: set_schedule(
+            conn, name, cron=cron, jitter=jitter_s, tz=tz, missed=policy, by=who, schema=where
+        ),
         "set", "set",
     )  # fmt: skip
 
@@ -260,20 +285,28 @@ def _send(
     command: Callable[[SyncConn, str], bool | None],
     done: str,
     as_before: str,
+    ticks: Sequence[datetime] = (),
 ) -> None:
+    """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
+    from supervisor.control.schedules import next_runs
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
         changed = command(conn, settings.schema_) is not False
         now = _read(conn, settings.schema_, name)
+    if now:
+        ticks = next_runs(now, len(ticks) or 1)
     if as_json:
-        output.print_json({**(_document(now, 1) if now else {"name": name}), "changed": changed})
+        entry = _document(now, 0) if now else {"name": name}
+        output.print_json({**entry, "next": [tick.isoformat() for tick in ticks], "changed": changed})
         return
     text = f"schedule {output.clean(name)} {done if changed else as_before}"
-    if now:
-        text += f"; next: {_next(now, 1) or 'never'}"
+    if now or ticks:
+        text += f"; next: {', '.join(map(_time, ticks)) or 'never'}"
+    if now and now.jitter_s:
+        text += f"; its jobs are due up to {length(now.jitter_s)} later"
     output.console().print(text, style="green" if changed else "yellow", markup=False)
 
 
@@ -302,8 +335,18 @@ def _document(one: Schedule, runs: int) -> dict[str, Any]:
 def _next(one: Schedule, runs: int) -> str | None:
     from supervisor.control.schedules import next_runs
 
-    found = [f"{run:%Y-%m-%d %H:%M:%S %z}" for run in next_runs(one, runs)]
-    return "\n".join(found) or None
+    return "\n".join(map(_time, next_runs(one, runs))) or None
+
+
+def _time(tick: datetime) -> str:
+    return f"{tick:%Y-%m-%d %H:%M:%S %z}"
+
+
+def _seconds(option: str, text: str | None) -> float | None:
+    from supervisor.cli.enqueue import read_option
+    from supervisor.runtime.durations import seconds
+
+    return None if text is None else read_option(option, text, seconds)
 
 
 def _state(one: Schedule) -> str:
@@ -320,7 +363,8 @@ def _missed(missed: int) -> str:
     return missed_word(missed)
 
 
-def _by(given: str | None) -> str | None:
+def user_name(given: str | None) -> str | None:
+    """Who gives a command: the *given* name, or that of this user."""
     import getpass
 
     if given is not None:

@@ -19,13 +19,14 @@ second.
 Always true: `check_command` finds every mistake in the arguments of a command before anything is sent. The
 next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
 
-Elsewhere: the page for users (docs/cron.md); ticks (model/cron.py); the statements (db/queries/schedules.py,
+Elsewhere: the page for users (docs/cron.md); ticks (model/timetable.py); the statements (db/queries/schedules.py,
 functions/085_cron.sql).
 """
 
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack, overload
@@ -36,12 +37,14 @@ from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
-from supervisor.model.cron import Timetable, check_missed, check_zone, read_line
+from supervisor.model.cron import check_missed, read_timing
 from supervisor.model.handler import Handler
+from supervisor.model.intervals import check_jitter, interval_of
 from supervisor.model.keys import filled_for_schedule
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import ScheduledOptions
 from supervisor.model.payload import EMPTY, check_text
+from supervisor.model.timetable import Timetable, check_zone, misleading_step
 from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
@@ -53,6 +56,7 @@ __all__ = [
     "Schedule",
     "ScheduledOptions",
     "add_schedule",
+    "next_ticks",
     "pause_schedule",
     "remove_schedule",
     "resume_schedule",
@@ -117,6 +121,28 @@ def next_runs(entry: Schedule, count: int) -> list[datetime]:
     return [tick.astimezone(zone) for tick in table.upcoming(begin, count)]
 
 
+def next_ticks(
+    cron: str | None = None,
+    *,
+    every: timedelta | float | None = None,
+    tz: str | None = None,
+    count: int = 3,
+    after: datetime | None = None,
+) -> list[datetime]:
+    """Return the next *count* ticks of a schedule with these settings, in its time zone. It needs no database.
+
+    Args:
+        cron, every, tz: As for `add_schedule`, or the `cron` and `tz` of a Schedule.
+        after: The default is now, by the clock of this machine.
+
+    Raises:
+        InvalidSchedule: A value is bad.
+    """
+    cron, tz = read_timing(cron, every, tz)
+    ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
+    return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
+
+
 class Added(NamedTuple):
     """The answer of `run_schedule`: a job's id, and whether the job was added.
 
@@ -138,7 +164,9 @@ def add_schedule(
     kind: str | Handler[...],
     payload: Mapping[str, Any] | None = None,
     *,
-    cron: str,
+    cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str = "once",
     schema: str | None = None,
@@ -151,7 +179,9 @@ def add_schedule(
     kind: str | Handler[...],
     payload: Mapping[str, Any] | None = None,
     *,
-    cron: str,
+    cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str = "once",
     schema: str | None = None,
@@ -163,7 +193,9 @@ def add_schedule(
     kind: str | Handler[...],
     payload: Mapping[str, Any] | None = None,
     *,
-    cron: str,
+    cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str = "once",
     schema: str | None = None,
@@ -172,7 +204,7 @@ def add_schedule(
     """Add a schedule, for instance one for each customer, or change the one with this *name*.
 
     It is part of the caller's transaction, and fires from its next tick on. If no supervisor runs at that tick, it
-    counts as missed.
+    counts as missed. `next_ticks` says when the ticks are.
 
     With encryption, supervisors fill the handler's keys anew when it changes them. Until then `run_schedule` is
     refused.
@@ -181,7 +213,9 @@ def add_schedule(
         name: Up to 300 bytes. It must not be the name of an entry that a handler declares.
         kind: The name of a handler, or the Handler, which checks the payload.
         payload: The arguments of each job, at most 16 KiB as JSON.
-        cron: Five fields, or six with the second first. A line of a crontab is accepted too.
+        cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
+            field, as in "*/90", is refused, unless a schedule has this expression already. One query finds that out.
+        every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
         tz: The name of a time zone, such as Europe/Paris. The default is UTC.
         missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
         options: Those of the jobs. If one is not given, the handler's own applies.
@@ -196,8 +230,8 @@ def add_schedule(
         SchemaMissing: the database is not migrated; its error aborted the transaction.
     """
     most = check_missed(missed)
-    cron, tz = read_line(cron, tz)
-    zone = tz or "UTC"
+    cron, tz = read_timing(cron, every, tz)
+    zone, jitter_s = tz or "UTC", check_jitter(jitter)
     check_command(name, cron=cron, tz=zone)
     if not isinstance(kind, str) and not hasattr(kind, "kind"):
         raise InvalidJob(
@@ -215,6 +249,7 @@ def add_schedule(
     where = queue_schema(schema)
 
     def operation() -> Operation[bool]:
+        timing = yield from _timing(where, cron)
         chosen = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
@@ -224,8 +259,8 @@ def add_schedule(
         if job.headers_json != EMPTY:
             chosen["headers"] = json.loads(job.headers_json)
         row = yield from schedules_sql.command(
-            where, "add_schedule", name=name, kind=job.kind, cron=cron, payload=job.sealed().payload_json, tz=zone,
-            missed=most, options=json.dumps(chosen),
+            where, "add_schedule", name=name, kind=job.kind, payload=job.sealed().payload_json, tz=zone,
+            missed=most, options=json.dumps(chosen), jitter=jitter_s, **timing,
         )  # fmt: skip
         return _first(row)
 
@@ -256,7 +291,7 @@ def schedules(
 def schedules(
     conn: UserConn | AsyncUserConn, *, prefix: str | None = None, schema: str | None = None
 ) -> list[Schedule] | Coroutine[Any, Any, list[Schedule]]:
-    """List the entries, retired ones last. `next_runs` computes when an entry is due.
+    """List the entries, retired ones last. `next_ticks` computes when an entry is due.
 
     Args:
         prefix: Only entries whose names begin with this.
@@ -331,6 +366,8 @@ def set_schedule(
     name: str,
     *,
     cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str | None = None,
     by: str | None = None,
@@ -342,6 +379,8 @@ def set_schedule(
     name: str,
     *,
     cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str | None = None,
     by: str | None = None,
@@ -352,6 +391,8 @@ def set_schedule(
     name: str,
     *,
     cron: str | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     tz: str | None = None,
     missed: int | str | None = None,
     by: str | None = None,
@@ -363,7 +404,9 @@ def set_schedule(
     handler. Settings that are None stay as they are. A tick that was due but has not fired yet is dropped.
 
     Args:
-        cron: Five fields, or six with the second first. A line of a crontab is accepted too.
+        cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
+            field, as in "*/90", is refused, unless a schedule has this expression already. One query finds that out.
+        every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
         tz: The name of a time zone, such as Europe/Paris.
         missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
         by: As for `pause_schedule`.
@@ -373,13 +416,21 @@ def set_schedule(
             is no such entry; then the database's error aborted the transaction.
         SchemaMissing: the database is not migrated; its error aborted the transaction.
     """
-    if cron is None and tz is None and missed is None:
-        raise InvalidSchedule("cron", "or tz or missed must be given: there is nothing to set")
+    if all(one is None for one in (cron, every, jitter, tz, missed)):
+        raise InvalidSchedule("cron", "or tz or missed must be given, or every or jitter: there is nothing to set")
     most = None if missed is None else check_missed(missed)
-    if cron is not None:
-        cron, tz = read_line(cron, tz)
+    if cron is not None or every is not None:
+        cron, tz = read_timing(cron, every, tz)
     check_command(name, by=by, cron=cron, tz=tz, missed=most)
-    return _send(conn, schema, _nothing, "set_schedule", name=name, cron=cron, tz=tz, missed=most, by=by)
+    where, jitter_s = queue_schema(schema), None if jitter is None else check_jitter(jitter)
+
+    def operation() -> Operation[None]:
+        timing = yield from _timing(where, cron)
+        yield from schedules_sql.command(
+            where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter=jitter_s, **timing
+        )
+
+    return adapters.of(conn, InvalidSchedule).run(operation())
 
 
 @overload
@@ -405,8 +456,15 @@ def _added(row: Row) -> Added:
     return Added(*row)
 
 
-def _nothing(_: Row) -> None:
-    return None
+def _timing(schema: str, cron: str | None) -> Operation[dict[str, object]]:
+    """The arguments `cron` and `every` of a statement. A refusal here leaves the caller's transaction usable."""
+    if (seconds := interval_of(cron)) is not None:
+        return {"cron": None, "every": float(seconds)}
+    if cron is not None and (reason := misleading_step(cron)) is not None:
+        if not _first((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
+            raise InvalidSchedule("cron", reason)
+        warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=1)
+    return {"cron": cron, "every": None}
 
 
 def _send(

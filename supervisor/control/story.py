@@ -76,7 +76,8 @@ class Step:
     Attributes:
         at: The time, by the database's clock. None if the database has none.
         what: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown, snoozed, released, retried,
-            cancelled, rescheduled, lease, done, undone; step, waiting: a step of its handler has ended, or waits.
+            cancelled, rescheduled, corrected, lease, done, undone;
+            step, waiting: a step of its handler has ended, or waits.
         text: One sentence.
         after_s: Seconds since the previous event. None for the first.
         attempt: The number of the attempt.
@@ -131,7 +132,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
     steps = [
-        *_beginning(row),
+        *_beginning(row, entries),
         *map(_entry, entries),
         *map(_of_handler, steps_of(row)),
         *(
@@ -150,10 +151,12 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     )
 
 
-def _beginning(row: Mapping[str, Any]) -> Iterator[Step]:
+def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[Step]:
+    moves = (entry["queue"] for entry in entries if isinstance(entry.get("queue"), list))
+    queue = next((name for move in moves for name in move), row["queue"])
     created, due = row["created_at"], row["run_at"]
     at_once = (due - created).total_seconds() < _AT_ONCE_S
-    yield Step(created, "enqueued", f"enqueued in queue {row['queue']}" + (", due at once" if at_once else ""))
+    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due at once" if at_once else ""))
     if at_once or (row["finished_at"] is not None and due > row["finished_at"]):
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
@@ -184,6 +187,8 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         text = event if sentence is None else sentence.format(**facts)
     except KeyError:  # not an entry of this service
         text = event
+    if event == "corrected":
+        text = _correction(entry, facts["by"])
     return Step(
         _time(entry.get("at")),
         event,
@@ -193,6 +198,18 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         by=str(entry["by"]) if entry.get("by") is not None else None,
         error=str(entry["error"]) if entry.get("error") else None,
     )
+
+
+def _correction(entry: Mapping[str, Any], role: str) -> str:
+    changes = []
+    if isinstance(names := entry.get("arguments"), list):
+        changes.append(f"the argument{'s' * (len(names) > 1)} {', '.join(map(str, names))}")
+    for option in ("queue", "priority"):
+        match entry.get(option):
+            case [was, to]:
+                changes.append(f"the {option} from {was} to {to}")
+    who = f"{entry['who']}, as {role}" if entry.get("who") else role
+    return f"corrected by an operator ({who}): {'; '.join(changes)}"
 
 
 def _of_handler(one: HandlerStep) -> Step:

@@ -20,6 +20,7 @@ from supervisor.control.commands import JobCommand
 from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
+from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
@@ -32,7 +33,7 @@ from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in job_commands.COMMANDS}
-COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send")
+COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
@@ -107,6 +108,9 @@ class Done:
         """The result as a message for the operator."""
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
+        if self.command == "correct":
+            unchecked = " Its arguments were not checked: no supervisor has described its handler." * bool(self.missing)
+            return f"The job was corrected.{unchecked}" if self.done else "The job had these values already."
         if self.command == "send":
             return "The message was sent."
         if self.command == "signal":
@@ -168,6 +172,9 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         done = await _answer(answers, ids, fields)
     elif command == "signal":
         done = await _signal(answers, ids, fields)
+    elif command == "correct":
+        corrected = await correct(answers, ids, fields)
+        done = Done(command, done=int(corrected.changed), missing=int(not corrected.checked))
     elif command == "send":
         done = await _send(answers, ids, fields)
     else:

@@ -27,13 +27,15 @@ if TYPE_CHECKING:
     from supervisor.django.context import TaskContext
     from supervisor.django.database import worker_database
     from supervisor.django.declaration import task
+    from supervisor.django.embedded import embedded_database
     from supervisor.django.transactions import job_atomic
 
-__all__ = ["Backend", "TaskContext", "job_atomic", "task", "worker_database"]
+__all__ = ["Backend", "TaskContext", "embedded_database", "job_atomic", "task", "worker_database"]
 
 _PLACES: Final = {
     "Backend": "backend",
     "TaskContext": "context",
+    "embedded_database": "embedded",
     "job_atomic": "transactions",
     "task": "declaration",
     "worker_database": "database",

@@ -72,7 +72,9 @@ def _check_database() -> list[CheckMessage]:
         Error(
             f"The job queue would be in the database {alias!r}, which is {vendor}.",
             hint="Use django.db.backends.postgresql, or a database router that sends the app 'supervisor' to a "
-            "PostgreSQL database.",
+            "PostgreSQL database. To develop without a server, install the extra `embedded` and set "
+            f"DATABASES[{alias!r}] = supervisor.django.embedded_database(BASE_DIR). To stay on {vendor}, put Django's "
+            "ImmediateBackend into TASKS, and this check into SILENCED_SYSTEM_CHECKS.",
             id="supervisor.E001",
         )
     ]
@@ -139,7 +141,10 @@ def _check_zones() -> list[CheckMessage]:
         )
         for kind, handler in sorted(registry().items())
         for entry in handler.cron
-        if kind == handler.kind and not entry.names_zone and set(entry.expression.split()[-4:]) != {"*"}
+        if kind == handler.kind
+        and entry.every is None
+        and not entry.names_zone
+        and set(entry.expression.split()[-4:]) != {"*"}
     ]
 
 

@@ -66,6 +66,7 @@ class UsingOptions(DeclaredOptions, total=False):
     max_attempts: int
     max_crashes: int
     timeout: Seconds
+    progress_timeout: Seconds
     headers: Mapping[str, Any]
     unique_key: str
     on_conflict: OnConflict
@@ -82,6 +83,8 @@ class TaskOptions(UsingOptions, total=False):
     needs: str | Iterable[str]
     aliases: Iterable[str]
     cron: str | Cron | Sequence[Cron]
+    every: Seconds
+    jitter: Seconds
     tz: str
     missed: Literal["skip", "once"] | int
     result_for: Seconds | None

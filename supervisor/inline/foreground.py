@@ -79,8 +79,8 @@ class _Watched(Performance):
 
     services = _RealServices
 
-    def timeout_of(self, handler: Handler[...]) -> None:
-        return None
+    def timeouts_of(self, handler: Handler[...]) -> tuple[None, None]:
+        return None, None
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         return hooks()

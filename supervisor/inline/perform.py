@@ -24,6 +24,7 @@ from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
 from supervisor.model.inherited import handed_on_by_all
 from supervisor.model.outcome import Outcome
+from supervisor.model.progress_timeout import progress_timeout_of
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly, in_one_context
 from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
 from supervisor.worker.job_services import WorkerRunServices
@@ -110,9 +111,11 @@ class Performance:
         finally:
             parent_headers.reset(outer)
 
-    def timeout_of(self, handler: Handler[...]) -> float | None:
-        """The seconds that the run may take."""
-        return handler.timeout if self.run.job.timeout_s is None else self.run.job.timeout_s
+    def timeouts_of(self, handler: Handler[...]) -> tuple[float | None, float | None]:
+        """The seconds that the run may take: in all, and without progress."""
+        job = self.run.job
+        timeout = handler.timeout if job.timeout_s is None else job.timeout_s
+        return timeout, progress_timeout_of(job.headers, handler.progress_timeout)
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         """The hooks that are called around the run."""
@@ -131,10 +134,9 @@ class Performance:
         if job.timeout_s == 0:
             self._ended(Outcome.expired())
             return None
-        timeout = self.timeout_of(handler)
-        if timeout is not None:
-            run.deadline = run.started + timeout
-        run.context = job_of(job, None if timeout is None else run.deadline, self.services(run, self._offers))
+        timeout, progress_timeout = self.timeouts_of(handler)
+        run.limit(timeout, progress_timeout)
+        run.context = job_of(job, None if timeout is None else run.started + timeout, self.services(run, self._offers))
         return handler
 
     def _call(self, handler: Handler[...]) -> None:
@@ -214,16 +216,16 @@ class Performance:
         """Wait for the *task* of an `async def` handler, and stop it when its time has passed."""
         loop, run = asyncio.get_running_loop(), self.run
         run.task = task
-        left = run.deadline - time.monotonic()
-        timer = None if left == math.inf else loop.call_later(left, run.stop, "timeout")
+        if run.deadline < math.inf:
+            run.at_deadline(loop, run.stop, "timeout")
         if self._cancel:
             loop.call_soon(run.stop, "cancel")  # after the task has begun
         try:
             await asyncio.wait({task})
         finally:
             task.cancel()  # when the caller is cancelled
-            if timer is not None:
-                timer.cancel()
+            if run.timer is not None:
+                run.timer.cancel()
 
     def _ended(self, outcome: Outcome, error: BaseException | None = None) -> None:
         self.run.ended = time.monotonic()

@@ -83,7 +83,7 @@ class BoundHandler(Generic[P]):
         self._owner = owner
         self._options = options
         self._like: NewJob | None = None
-        self._unfilled: Mapping[str, str] = {}
+        self._unfilled: Mapping[str, Any] = {}
 
     def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
         """Return this handler with further *options*, which replace earlier ones.
@@ -128,7 +128,10 @@ class BoundHandler(Generic[P]):
         jobs: Sequence[NewJob] = []
         if listed:
             first = self._job(texts[0])
-            jobs = SimilarJobs(first, texts, filled_many(self._unfilled, texts, self._owner.arguments))
+            if "tags" in self._unfilled:
+                jobs = [self._job(text) for text in texts]
+            else:
+                jobs = SimilarJobs(first, texts, filled_many(self._unfilled, texts, self._owner.arguments))
         return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:

@@ -27,11 +27,13 @@ from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
+from supervisor.model.intervals import check_jitter
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
-from supervisor.model.keys import Arguments, arguments_of, filled, named_in, with_braces
+from supervisor.model.keys import Arguments, arguments_of, filled, named_in, warn_if_named, with_braces
 from supervisor.model.needs import Needs
 from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_each, check_more, combined
+from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.replay import REPLAYS, Replay, usual
 from supervisor.model.retry_on import RetryOn, check_retry_on
@@ -64,6 +66,7 @@ class Handler(BoundHandler[P]):
         written: The same, or the function of the Django task that *fn* calls.
         is_async: Whether it is an `async def`; a plain one runs in a thread.
         timeout: Seconds until a run is asked to stop; None for no limit.
+        progress_timeout: The same, from its last report of progress.
         kill_after: Seconds from then until its process is killed. If the handler does not set it, this is the default
             of the supervisor's setting.
         own_kill_after: The same, but None if the handler does not set it.
@@ -97,6 +100,7 @@ class Handler(BoundHandler[P]):
     max_attempts: int
     max_crashes: int
     timeout: float | None
+    progress_timeout: float | None
     kill_after: float
     own_kill_after: float | None
     backoff: Backoff | BackoffFunction | None
@@ -148,6 +152,7 @@ class Handler(BoundHandler[P]):
         version: int | None = None,
         steps: bool | None = None,
         main_thread: bool = False,
+        progress_timeout: timedelta | float | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
         self.fn = self.written = fn
@@ -165,6 +170,7 @@ class Handler(BoundHandler[P]):
             self.max_attempts = int(_checked("max_attempts", max_attempts))
             self.max_crashes = int(_checked("max_crashes", max_crashes))
             self.timeout = None if timeout is None else _checked("timeout", timeout)
+            self.progress_timeout = None if progress_timeout is None else _checked("progress_timeout", progress_timeout)
             self.own_kill_after = (
                 None if kill_after is None else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, zero=True)
             )
@@ -208,6 +214,7 @@ class Handler(BoundHandler[P]):
             self._named = named_in(self._keys, self.arguments)
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
+        warn_if_named("queue", self.queue, self.arguments)
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
         self.cron = tuple(cron)
         self.entries = self._entries(cron, own)
@@ -237,7 +244,7 @@ class Handler(BoundHandler[P]):
             made[name] = CronEntry(
                 name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
                 self.queue, self.priority, self.max_attempts, self.max_crashes, unique_key,
-                json.dumps({**options, **keys}),
+                json.dumps({**options, **keys}), check_jitter(one.jitter),
             )  # fmt: skip
         return tuple(made.values())
 
@@ -265,9 +272,11 @@ class Handler(BoundHandler[P]):
         return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
 
     def for_service(self, kill_after_s: float) -> dict[str, Any]:
-        """What a service with this setting tells the database: `declared`, and what applies when a job ends."""
-        ends = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
-        return self.declared | ends | ({} if self.follow_up is None else {"when_dead": self.follow_up})
+        """What a service with this setting tells the database: `declared`, its parameters, and how its jobs end."""
+        ends: dict[str, Any] = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
+        ends |= {} if self.follow_up is None else {"when_dead": self.follow_up}
+        # Only the class of an item knows which names it takes.
+        return self.declared | ends | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
 
     @property
     def place(self) -> str:
@@ -335,6 +344,6 @@ def _follow_up_of(kind: str, follows: Handler[...]) -> dict[str, Any]:
     for name, why in _MAY_LOSE_IT.items():
         if name in options:
             raise refused(f"has a {name}, so {why}: leave that out")
-    if options.pop("arguments", None) and (keys := with_braces(options)):
+    if options.pop("arguments", None) and (keys := with_braces({**options, "tags": None})):
         raise refused(f"names an argument in its {next(iter(keys))}, but gets none: give a fixed key")
     return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}

@@ -107,6 +107,9 @@ def handler(
     version: int | None = None,
     steps: bool | None = None,
     main_thread: bool = False,
+    progress_timeout: timedelta | float | None = None,
+    every: timedelta | float | None = None,
+    jitter: timedelta | float | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
@@ -125,7 +128,9 @@ def handler(
             certainly caused; after a death that it shared with other jobs it runs once more, alone. With 0 it never
             starts again after a death that it may have caused.
         timeout: How long a run may take, in seconds or as a timedelta.
-        kill_after: Seconds after the timeout. If the handler has not stopped by then, its process is killed. None means
+        progress_timeout: How long a run may go without a call of `job.progress()`. Then it ends as after its *timeout*,
+            which still limits the whole run. In a batch, the progress of one job counts for all jobs of the call.
+        kill_after: Seconds after a timeout. If the handler has not stopped by then, its process is killed. None means
             the supervisor's setting.
         backoff: The wait between attempts: a Backoff, or a function of the attempt (1, 2, ...) that returns seconds or
             a timedelta. None means the supervisor's setting.
@@ -135,6 +140,8 @@ def handler(
         cron: When jobs are added automatically: an expression of five fields, or six with a second before them; a Cron;
             or several of these with names. Each tick adds one job, however many supervisors run.
         tz: The time zone of that expression. The default is UTC.
+        every: An interval in place of *cron*, as for Cron.
+        jitter: The most time by which these jobs are due after their ticks, as for Cron.
         missed: What happens to ticks that were not fired in time: "skip", "once" (the default), or how many of the
             newest are fired at most, up to 1,000.
         payload: The arguments of the jobs that cron adds.
@@ -180,7 +187,7 @@ def handler(
         raise TypeError(f"handler() got an unexpected keyword argument {unknown[0]!r}")
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @handler("some.kind")')
-    entries = _cron(kind, cron, {"tz": tz, "missed": missed, "payload": payload})
+    entries = _cron(kind, cron, {"tz": tz, "missed": missed, "payload": payload, "every": every, "jitter": jitter})
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
         if not (inspect.isfunction(fn) or inspect.ismethod(fn)):
@@ -213,6 +220,7 @@ def handler(
             version=version,
             steps=steps,
             main_thread=main_thread,
+            progress_timeout=progress_timeout,
         )
         _register(made)
         return made
@@ -233,7 +241,9 @@ vars(handler)["__signature__"] = _spelled_out(inspect.signature(handler))
 def _cron(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ...]:
     """Return the entries given as *cron*, with the *options* beside it."""
     given = {name: value for name, value in options.items() if value is not None}
-    if cron is None or not isinstance(cron, str):
+    if cron is None and "every" in given:
+        cron = ""
+    if not isinstance(cron, str):
         found = (cron,) if isinstance(cron, Cron) else () if cron is None else cron
         if given:
             where = "cron is missing" if cron is None else "give them in each Cron(...)"

@@ -278,6 +278,8 @@ class Job:
         only the latest report is stored, at most once a second. It is shown while the job runs (`supervisor jobs show`,
         the dashboard, the view `jobs`). A note is cut at 200 characters.
 
+        Each call renews the `progress_timeout`, also with the same *share* as before.
+
         Raises:
             ValueError: *share* is not a number from 0 to 1.
         """

@@ -1,4 +1,4 @@
-"""Arguments in the keys of a job: `unique_key="sync:{account}"` is "sync:7" for the job with account=7.
+"""Arguments in the keys and tags of a job: `unique_key="sync:{account}"` is "sync:7" for the job with account=7.
 
     a handler's own enqueue       --> filled here, and sent `as_given`
     by name, with encryption      --> filled here, from the stored declaration: the database cannot read the payload
@@ -6,7 +6,7 @@
 
 Always true: the database and this module make the same key of the same arguments. A value is put in once, and braces in
 it mean nothing. Braces that name no argument stay as they are. A key that names an argument is filled or refused.
-Only in a fair_key, which cannot lose a job, braces that cannot be filled stay too, with a warning.
+Only in a fair_key and in a tag, which cannot lose a job, braces that cannot be filled stay too, with a warning.
 
 Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (needs.py).
 """
@@ -26,7 +26,7 @@ from typing import Any, Final, TypeAlias
 from pydantic_core import to_jsonable_python
 
 from supervisor.errors import InvalidJob
-from supervisor.model.options import KEYS
+from supervisor.model.options import KEYS, check_tags
 from supervisor.model.payload import MAX_KEY_BYTES, encode
 from supervisor.model.payload_bulk import Columns
 
@@ -40,19 +40,27 @@ _KEPT_CHARACTERS: Final = 200  # of a key that is too long; a digest of all of i
 _FORWARDED: Final = "_supervisor_arguments"
 
 
-def with_braces(options: Mapping[str, Any]) -> dict[str, str]:
-    """Return the keys among *options* that may name arguments."""
-    return {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
+def with_braces(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keys among the checked *options* that may name arguments, and all tags if one of them may."""
+    found: dict[str, Any] = {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
+    if any("{" in tag for tag in options.get("tags") or ()):
+        found["tags"] = list(options["tags"])
+    return found
 
 
-def filled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> dict[str, str]:
+def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[str, Any]:
     """Return *keys* for the job whose *payload* is this JSON text. All names in the payload count as arguments.
 
     Raises:
         InvalidJob: A key names an argument that is missing, or that cannot be part of a key.
     """
     values = json.loads(payload, parse_float=Decimal) if keys else {}
-    return {option: _filled(option, key, values, arguments) for option, key in keys.items()}
+    return {
+        option: sorted({_filled_tag(tag, values, arguments) for tag in key})
+        if option == "tags"
+        else _filled(option, key, values, arguments)
+        for option, key in keys.items()
+    }
 
 
 def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
@@ -88,7 +96,7 @@ def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payloa
     return {"from": {**keys, "arguments": arguments}, "keys": filled(keys, payload, arguments)}
 
 
-def named_in(keys: Mapping[str, str], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
+def named_in(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
     """Return the *arguments* that the declared *keys* of a handler name.
 
     Raises:
@@ -97,6 +105,9 @@ def named_in(keys: Mapping[str, str], arguments: Arguments) -> dict[str, Mapping
     """
     named: dict[str, Mapping[str, Any]] = {}
     for option, key in keys.items():
+        if option == "tags":
+            named |= {name: arguments[name] for tag in key for name, _ in _BRACES.findall(tag) if name in arguments}
+            continue
         found = _DECLARED.findall(key)
         if option != "fair_key" and not any(name in arguments for name, _ in found):
             continue
@@ -106,6 +117,13 @@ def named_in(keys: Mapping[str, str], arguments: Arguments) -> dict[str, Mapping
                 raise InvalidJob(option, f"{key!r}: {known}; {name + more!r} is none")
             named[name] = arguments[name]
     return named
+
+
+def warn_if_named(option: str, text: str, arguments: Arguments) -> None:
+    """Warn if *text* names one of the *arguments*, although *option* is never filled."""
+    if any(name in arguments for name, _ in _BRACES.findall(text)):
+        said = f"{option}: {text!r} keeps its braces: only keys, tags and needs are filled. Use .at({option}=...)"
+        warnings.warn(said, RuntimeWarning, stacklevel=1)
 
 
 def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
@@ -135,6 +153,15 @@ def _default(value: object) -> dict[str, Any]:
     with suppress(ValueError, InvalidJob):  # a default without a JSON form fills no key, so the job must give a value
         return dict(json.loads(encode({"default": to_jsonable_python(value, bytes_mode="base64")})))
     return {}
+
+
+def _filled_tag(tag: str, values: Mapping[str, Any], arguments: Arguments) -> str:
+    try:
+        [made] = check_tags("tags", [_filled("tags", tag, values, arguments)])
+    except InvalidJob as error:
+        warnings.warn(f"the tag {tag!r} is stored with its braces: {error}", RuntimeWarning, stacklevel=1)
+        return tag
+    return made
 
 
 def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Arguments) -> str:

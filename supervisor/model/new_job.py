@@ -145,7 +145,7 @@ class NewJob(JobFields):
         object.__setattr__(made, "headers_json", encode_headers({**merged, INHERITED_HEADER: sorted(names)}))
         return made
 
-    def with_header(self, name: str, value: str) -> NewJob:
+    def with_header(self, name: str, value: str | float) -> NewJob:
         """Return this job with the header *name*, in place of one that it has. Raises InvalidJob if it does not fit."""
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         made = self._copy()
@@ -165,8 +165,8 @@ class NewJob(JobFields):
         own = {"unique_key": self.unique_key, **self.more}
         return {name: own[name] for name in KEYS if own.get(name) is not None}
 
-    def with_keys(self, keys: Mapping[str, str]) -> NewJob:
-        """Return this job with these *keys*, which are checked."""
+    def with_keys(self, keys: Mapping[str, Any]) -> NewJob:
+        """Return this job with these *keys* and tags, which are checked."""
         made = self._copy()
         for name, key in keys.items():
             object.__setattr__(made, name, key)
@@ -174,7 +174,7 @@ class NewJob(JobFields):
         return made
 
     def filled(self, declared: Mapping[str, Any]) -> NewJob:
-        """Return this job with the arguments in its keys, also in those that it takes from its handler.
+        """Return this job with the arguments in its keys and tags, also in those that it takes from its handler.
 
         Args:
             declared: What the handler of its kind declares, in the form that the database has.
@@ -182,7 +182,8 @@ class NewJob(JobFields):
         Raises:
             InvalidJob: A key cannot be filled.
         """
-        keys = {} if self.as_given else with_braces({**declared, **self.keys})
+        tags = (*declared.get("tags", ()), *self.more.get("tags", ()))
+        keys = {} if self.as_given else with_braces({**declared, **self.keys, "tags": tags})
         arguments: Arguments = declared.get("arguments", {})
         return self.with_keys(filled(keys, self.payload_json, arguments)) if keys else self
 

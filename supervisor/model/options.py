@@ -204,6 +204,7 @@ _TABLE: Final = (
     Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
     Option("tags", OptionType("text[]", check_tags), "A label by which the job is found; repeatable.", flag="tag"),
     Option("finish_within", _length(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
+    Option("progress_timeout", _length(MAX_TIMEOUT_S), f"How long a run may go without progress{_OF_HANDLER}"),
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
@@ -218,9 +219,9 @@ USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
 PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
 #: The others, such as keys, limits, parents and expiry. Only jobs that have one pay for their checks.
 MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
-#: Those of MORE that a handler may declare.
-DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where)
-#: The options that may name arguments in braces.
+#: Those of MORE that a handler may declare, and that are stored with its jobs. Workers know its time limits.
+DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout")
+#: The keys. They and the tags may name arguments in braces.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
 BELONGS: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
 _TOGETHER: Final = (("concurrency_key", "concurrency_limit"), ("rate_key", "rate_limit"), ("rate_key", "rate_period"))
@@ -310,6 +311,7 @@ class ScheduledOptions(DeclaredOptions, total=False):
     max_attempts: int | None
     max_crashes: int | None
     timeout: Seconds | None
+    progress_timeout: Seconds | None
     unique_key: str | None
     headers: Mapping[str, Any] | None
 
@@ -317,13 +319,16 @@ class ScheduledOptions(DeclaredOptions, total=False):
 class JobOptions(ScheduledOptions, total=False):
     """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
 
-    Each key may name arguments of the job in braces, as in "tenant:{tenant_id}". A job that waits for its turn in a
-    key, or for its parents, does not delay other jobs (docs/order.md).
+    Each key and tag may name arguments of the job in braces, as in "tenant:{tenant_id}". A job that waits for its turn
+    in a key, or for its parents, does not delay other jobs (docs/order.md).
 
     An argument that was left out gives its default, and None gives an empty text. A key that would be empty is refused,
     and one that gets too long is shortened and ends in a digest. No job is refused for its fair_key: braces that cannot
     be filled stay, with a warning, and such jobs share their turns. With encryption, Python fills the keys of a job
     that is added by name, after one more statement that reads what its handler declares.
+
+    No job is refused for the braces of a tag either. If they cannot be filled, or the result would be no valid tag, the
+    tag stays as it is written, with a warning. Braces that name no argument are plain text everywhere.
 
     If an enqueue finds that another job holds its unique_key, that job keeps its own start_within. A job that replaces
     another has its own tags, and a new created_at if the other has run before. In Django, the tags of the backend, of
@@ -340,6 +345,8 @@ class JobOptions(ScheduledOptions, total=False):
         max_attempts: 1 or more.
         max_crashes: 0 or more. With 0 the job never starts again after a crash that it may have caused.
         timeout: Seconds or a timedelta.
+        progress_timeout: The same, but each `job.progress()` begins this time anew. It is stored as the header
+            `supervisor-progress-timeout`. Workers before release 0.4 ignore it.
         headers: A mapping that is stored beside the payload.
         tags: Labels by which lists and commands find the job. It has those of its handler too: up to 32 together, each
             of 1 to 100 characters without a comma, a control character or a space at its ends. Case matters.
@@ -417,3 +424,4 @@ class JobFields:
     fair_weight: int | None = None
     tags: Collection[str] | None = None
     finish_within: Seconds | None = None
+    progress_timeout: Seconds | None = None

@@ -299,6 +299,12 @@ class Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
         return cls(JobEvent.FAILED, f"timeout: still running after {seconds:g} s (the job's timeout)", None, "timeout")
 
+    @classmethod
+    def stalled(cls, seconds: float) -> Outcome:
+        """The handler has reported no progress for *seconds*: a failure."""
+        said = f"timeout: no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
+        return cls(JobEvent.FAILED, said, None, "timeout")
+
     def at(self, stack: str) -> Outcome:
         """This outcome of a run that was stopped, with the *stack* that it had then in place of a traceback."""
         if not stack or self.error is None:

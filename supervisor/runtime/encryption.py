@@ -78,13 +78,13 @@ class Keyring:
     def __contains__(self, key_id: object) -> bool:
         return key_id in self._keys
 
-    def seal(self, text: str) -> str:
-        """Encrypt *text* with the first key."""
+    def seal(self, text: str, key_id: str | None = None) -> str:
+        """Encrypt *text* with the first key, or with that of *key_id*."""
         data = text.encode()
         if len(data) > _LONG and len(short := zlib.compress(data)) < len(data):
             data = short
-        first = self.ids[0]
-        return f'{START}{first}", "encrypted": "{self._keys[first].encrypt(data).decode()}"}}'
+        used = key_id or self.ids[0]
+        return f'{START}{used}", "encrypted": "{self._keys[used].encrypt(data).decode()}"}}'
 
     def open_(self, key_id: str, token: str) -> str:
         """Decrypt *token*. Raises CannotDecrypt."""

@@ -16,6 +16,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
 from supervisor.model.outcome import Outcome
+from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.transitions import JobEvent, Status, apply
 from supervisor.worker.result_writer import settlement_of
 
@@ -73,6 +74,8 @@ async def run_job_async(job: NewJob, *, attempt: int = 1, cancel: bool = False) 
 def _performance(job: NewJob, attempt: int, cancel: bool, steps: OneRun) -> Performance:
     check_int("attempt", attempt, 1, _MOST_ATTEMPTS)
     now = time.time()
+    if "progress_timeout" in job.more:  # as the database stores it
+        job = job.with_header(PROGRESS_HEADER, job.more["progress_timeout"])
     claimed = ClaimedJob(
         id=0,
         token=1,

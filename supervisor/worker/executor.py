@@ -39,6 +39,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
+from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.model.transitions import JobEvent
 from supervisor.patches.directory import Directory
 from supervisor.patches.stacks import MarkedCopies
@@ -59,7 +60,7 @@ from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.threads import NoThread, Threads
 
 _LEASE_RECHECK_S = 0.05
-_FOR_EVER_S = 366 * 86400.0
+
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
 _UNKNOWN_END = Outcome(JobEvent.FAILED, "the handler ended, but no memory was left to record how", None, "error")
@@ -128,6 +129,7 @@ class Executor:
         self._needs = needs
         self._calls = Invoker(board, offers)
         self._hooks = offers.hooks
+        self._limits = offers.time_limits
         self._backlog: deque[Run] = deque()
         self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
         self.running: dict[RunKey, Run] = {}
@@ -425,20 +427,22 @@ class Executor:
         """Note everywhere that *run* starts, just before its handler is called for the run *first*."""
         run.handler = handler
         run.started = time.monotonic()
-        deadline = math.inf if timeout is None else run.started + timeout
+        limited = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
+        if limited:
+            run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
+            limited = run.deadline != math.inf
         if handler.signature.job_parameter is not None or self._hooks.around or handler.batch is not None:
-            run.context = self._calls.context(run, None if timeout is None else deadline)
+            run.context = self._calls.context(run, None if timeout is None else run.started + timeout)
         self.running[run.key] = run
         run.mark = self._free_marks.pop()
         self._capacity.moved_at = run.started
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
-        if not self._board.start(run.entry, 0 if timeout is None else to_ns(deadline + kill_after), first.mark):
+        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
             raise _Withdrawn
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
-        if timeout is not None:
-            run.deadline = deadline
-            run.timer = self._loop.call_later(min(timeout, _FOR_EVER_S), self._time_out, run, kill_after)
+        if limited:
+            run.at_deadline(self._loop, self._time_out, run, kill_after)
         self._counts.started(run)
 
     def _time_out(self, run: Run, kill_after: float) -> None:
@@ -538,6 +542,8 @@ class Executor:
         if run.timer is not None:
             run.timer.cancel()
             run.timer = None
+            if run.renewal is not None:
+                self._limits.end_renewal(run)
         if self.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
 

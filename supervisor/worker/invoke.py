@@ -90,7 +90,8 @@ class Invoker:
 
     def job_of(self, run: Run) -> Job:
         """The `Job` object of *run*, also if its handler has no parameter for it."""
-        return run.context or self.context(run, None if run.deadline == math.inf else run.deadline)
+        deadline = run.deadline if run.renewal is None else run.renewal.latest
+        return run.context or self.context(run, None if deadline == math.inf else deadline)
 
     async def call_async(self, run: Run, handler: Handler[...]) -> None:
         """Call an `async def` handler; afterwards run.outcome is set."""
@@ -246,7 +247,10 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return run.leaves
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
-        late = Outcome.timed_out(timeout or 0.0).at(run.stack)
+        if run.renewal is not None and run.deadline < run.renewal.latest:
+            late = Outcome.stalled(run.renewal.seconds).at(run.stack)
+        else:
+            late = Outcome.timed_out(timeout or 0.0).at(run.stack)
         return _lacking(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
         return Outcome.failed(error).at(run.stack)

@@ -22,7 +22,7 @@ from supervisor.patches import sync_to_async
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
-from supervisor.worker.step_limits import StepLimits
+from supervisor.worker.time_limits import RunLimits
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, StepCommit, Transactions
 
@@ -36,7 +36,7 @@ class Offers:
         steps: Where steps are stored.
         traces: Makes the spans of runs and steps.
         hooks: The hooks of the application.
-        step_limits: Ends steps that ignore their time limits.
+        time_limits: Ends steps that ignore their time limits, and renews those of runs.
         rehearsal: Whether the runs are rehearsals.
         outer_blocks: The `atomic()` blocks of a test or a rehearsal around the runs. Steps may write in these.
     """
@@ -47,7 +47,7 @@ class Offers:
     handlers: Mapping[str, Handler[...]] = field(default_factory=dict)
     traces: Traces = field(default_factory=Traces)
     hooks: RunningHooks = field(default_factory=RunningHooks)
-    step_limits: StepLimits = field(default_factory=StepLimits)
+    time_limits: RunLimits = field(default_factory=RunLimits)
     rehearsal: bool = False
     undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
@@ -73,7 +73,7 @@ class Offers:
     def kill_after(self, run: host.HostedRun, deadline: float) -> AbstractContextManager[None]:
         """A block that must not outlast *deadline* by the handler's `kill_after`."""
         assert isinstance(run, Run)
-        return self.step_limits.until(run, deadline)
+        return self.time_limits.until(run, deadline)
 
     def thread_ends(self) -> None:
         """Give Django's connections of this thread back."""
@@ -124,6 +124,8 @@ class WorkerRunServices:
 
     def progress(self, share: float, note: str | None) -> None:
         """Report progress; it is stored within about a second."""
+        if self._run.renewal is not None:
+            self._offers.time_limits.renew(self._run)
         self._offers.report(self._run, share, note)
 
     def set_result(self, value: object) -> None:

@@ -83,9 +83,9 @@ from supervisor.worker.stack_answers import answer_questions
 from supervisor.worker.starting import green_threads
 from supervisor.worker.starting.probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
-from supervisor.worker.step_limits import StepLimits
 from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate
+from supervisor.worker.time_limits import RunLimits
 from supervisor.worker.transactions import Transactions
 
 _TICK_S: Final = 0.25
@@ -222,7 +222,7 @@ class Worker:
                 self._handlers,
                 self._traces,
                 self._hooks,
-                StepLimits(self._board, settings.kill_after_s),
+                RunLimits(self._board, settings.kill_after_s),
             ),
             sink=self._claim_loop,
             lease_until=self._session.lease_until,

@@ -22,8 +22,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
@@ -34,6 +35,7 @@ from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
+from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.runtime.encryption import seal
@@ -47,9 +49,17 @@ if TYPE_CHECKING:
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
 
+_FOR_EVER_S = 366 * 86400.0
 _SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
+
+
+class Renewal(NamedTuple):
+    """Progress gives a run so many *seconds* more, but not beyond *latest*, the end of its timeout (monotonic)."""
+
+    seconds: float
+    latest: float
 
 
 class Run:
@@ -77,6 +87,7 @@ class Run:
         "outcome",
         "owes",
         "programs",
+        "renewal",
         "result",
         "root",
         "spent",
@@ -114,7 +125,9 @@ class Run:
         self.programs: Programs | None = None
         """The programs that its handler has started. The first run of a call has those of the whole call."""
         self.deadline = math.inf
-        """When its timeout passes (monotonic)."""
+        """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
+        self.renewal: Renewal | None = None
+        """How progress moves its deadline; None if it does not, or no longer."""
         self.started = 0.0
         self.ended = 0.0
         self.outcome: Outcome | None = None
@@ -155,6 +168,8 @@ class Run:
         """A text that is equal for runs whose headers let them share a call of their *handler*."""
         if self._batch_key is None:
             self._batch_key = batch_key(self.job.headers, handler.batch_by, has_hook=bool(hooks().enqueues))
+            if PROGRESS_HEADER in self.job.headers:
+                self._batch_key += f" {progress_timeout_of(self.job.headers, None)}"
         return self._batch_key
 
     def log_fields(self) -> dict[str, Any]:
@@ -266,6 +281,25 @@ class Run:
     def still_owes(self) -> bool:
         """Whether its job is done, and what `kept` returns is still to be stored."""
         return self.finished and self.owes
+
+    def limit(self, timeout: float | None, progress_timeout: float | None) -> None:
+        """Set its deadline, from its start."""
+        self.deadline = math.inf if timeout is None else self.started + timeout
+        if progress_timeout is not None:
+            self.renewal = Renewal(progress_timeout, self.deadline)
+            self.deadline = min(self.deadline, self.started + progress_timeout)
+
+    def at_deadline(self, loop: asyncio.AbstractEventLoop, then: Callable[..., object], *args: object) -> None:
+        """Set its timer to call *then* at its deadline, however often progress moves that."""
+        awaited = self.deadline
+
+        def reached() -> None:
+            if self.deadline > awaited:
+                self.at_deadline(loop, then, *args)
+            else:
+                then(*args)
+
+        self.timer = loop.call_later(min(max(0.0, awaited - time.monotonic()), _FOR_EVER_S), reached)
 
     def stop(self, why: str) -> bool:
         """Ask the handler to stop; False if that is no longer possible, or has happened before.

@@ -15,6 +15,7 @@ from supervisor import (
     StreamEnd,
     answer_step,
     cancel_jobs,
+    correct_job,
     delete_jobs,
     enqueue,
     enqueue_batch,
@@ -135,6 +136,9 @@ def steps(conn: Any, write: Write) -> Script:
     with pytest.raises(MessageRefused, match="unknown"):
         yield send(conn, 2**40, "t")
     assert (yield answer_step(conn, first, "pay", 1)) is False, "it is not dead"
+    with pytest.raises(InvalidJob, match="does not exist"):
+        yield correct_job(conn, 2**40, priority=1)
+    assert (yield correct_job(conn, first, {"to": "ü"}, remove=["none"], priority=3)).changed
     assert (yield cancel_jobs(conn, [first, second])) == (2, 0)
     for number, job in enumerate((first, second, first, second), 1):
         yield write(

@@ -235,3 +235,15 @@ def test_a_job_and_its_follow_up_lead_to_each_other(db, dashboard):
     page = dashboard()
     assert re.search(f'Its follow-up is job <a href="/jobs/{undo}">.*undo', page.get(f"/jobs/{order}").text)
     assert re.search(f'The follow-up of job <a href="/jobs/{order}">.*order', page.get(f"/jobs/{undo}").text)
+
+
+def test_a_job_is_corrected_from_its_page(db, dashboard):
+    [one] = enqueue(db, "k")
+    db.execute("select supervisor.cancel_job(array[%s])", [one])
+    page, form = dashboard(), {"order": "correct", "id": one, "arguments": '{"<b>": 1}', "to_queue": "fast", "retry": 1}
+    assert "Save and try again" in page.get(f"/jobs/{one}").text
+    for change, status in (({"arguments": "[1]"}, 400), ({"to_priority": "x"}, 400), ({"id": 999}, 409)):
+        assert page.order(**form | change).status_code == status, change
+    assert "The job was corrected" in page.get(page.order(**form).headers["location"]).text
+    assert "the argument &lt;b&gt;; the queue from default to fast" in page.get(f"/jobs/{one}").text
+    assert db.rows("select queue, payload -> '<b>' from supervisor.job") == [("fast", 1)]

@@ -548,6 +548,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "unreceived",
         "hand-on",
         "answer",
+        "correct",
         "failures",
         "retry",
         "cancel",

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -147,7 +148,18 @@ def test_a_producer_adds_changes_and_removes_an_entry(cli: Cli, db: Database) ->
     """It may not read the entry back, and that must not make the command fail after it has stored it."""
     add = ("schedules", "add", "report:42", "report", "--cron")
     assert cli(*add, "0 7 * * *", "--dry-run").code == exit_codes.OK
-    assert cli(*add, "0 8 * * *", "--json").document == {"name": "report:42", "changed": True}
-    assert cli(*add, "0 9 * * *").out == "schedule report:42 changed\n"
+    added = cli(*add, "0 8 * * *", "--json").document
+    assert [tick[11:] for tick in added.pop("next")] == ["08:00:00+00:00"] * 3
+    assert added == {"name": "report:42", "changed": True}
+    assert re.fullmatch(r"schedule report:42 changed; next:( \S+ 09:00:00 \+0000,?){3}\n", cli(*add, "0 9 * * *").out)
     assert db.rows("select name, cron from supervisor.schedule") == [("report:42", "0 9 * * *")]
     assert cli("schedules", "remove", "report:42", "--json").document["removed"]
+
+
+def test_an_added_interval_shows_its_next_ticks(cli: Cli, db: Database) -> None:
+    added = cli("schedules", "add", "poll", "k", "--every", "1h30m", "--jitter", "10m", "--json").document
+    first, second, third = map(datetime.fromisoformat, added["next"])
+    assert second - first == third - second == timedelta(minutes=90)
+    assert "up to 10 min later" in cli("schedules", "set", "poll", "--every", "2d").out
+    assert "every 2d, jitter 10 min" in cli("schedules", "list").out
+    cli("schedules", "add", "poll", "k", "--cron", "*/90 * * * *").refused(exit_codes.USAGE, "use every")

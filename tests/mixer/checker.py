@@ -86,7 +86,8 @@ class Checker:
                     one.option("after_failed") != "run"
                     and any(job in self._deleted for job in one.option("after") or ())
                 ),
-                "attempts": act in ("fail", "flaky", "refused", "away") or one.option("timeout") is not None,
+                "attempts": act in ("fail", "flaky", "refused", "away")
+                or bool(one.option("timeout") or one.option("progress_timeout")),
                 "no_retry": act in ("fail", "flaky"),
                 "cancel": act == "cancel",
                 "crashes": True,
@@ -95,7 +96,8 @@ class Checker:
             writes = end.status == "done" and act == "write" and one.kind != "mix.batch"
             right = reasons.get(end.reason, False) and end.attempts <= end.max_attempts and end.written == writes
             yield _unless(right, end, "is no end for", one)
-            tags = sorted({*one.options.get("tags", ()), *DECLARED[one.kind].get("tags", ())})
+            written = (*one.options.get("tags", ()), *DECLARED[one.kind].get("tags", ()))
+            tags = sorted({tag.format(**one.payload) for tag in written})
             yield _unless(end.tags == (tags or None), end, "has other tags than", one)
 
     def keys(self) -> Cases:

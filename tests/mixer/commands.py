@@ -22,11 +22,17 @@ _ORPHANS: Final = """
 select distinct l.child from supervisor.job_after l
   join supervisor.dead_letter d on d.id = l.parent join supervisor.job j on j.id = l.child
  where l.failed = 'hold'"""
+_CORRECT: Final = """
+select j.id
+  from (select id, payload from supervisor.jobs where id = any (%s) order by id limit 1) j, supervisor.correct_job(
+           j.id, case when j.payload ? 'until' then '{"until": 0}' end::jsonb, priority => (j.id %% 5)::int - 2,
+           queue => (array['default', 'narrow', 'paced'])[j.id %% 3 + 1])"""
 
 _FOR_JOBS: Final = {
     "cancel": (_QUEUED, "select id from supervisor.cancel_job(%s)"),
     "reschedule": (_QUEUED, "select id from supervisor.reschedule_job(%s, p_delay => random() * interval '1 s')"),
     "retry": (_DEAD, "select supervisor.retry_job(%s)"),
+    "correct": (f"{_QUEUED} where lease is null union all {_DEAD}", _CORRECT),
     "delete": (_LATEST, "select id from supervisor.delete_job(%s) where deleted"),
     "release": (_HOLDING, "select supervisor.release_order(%s)"),
 }
@@ -89,6 +95,11 @@ class Operator:
             changed = self._conn.execute(_FOR_JOBS[name][1].encode(), [ids]).fetchall()
         except (psycopg.errors.DeadlockDetected, psycopg.errors.UniqueViolation) as error:  # the manual names both
             self.used[f"{name}: {type(error).__name__}"] += 1
+            return
+        except psycopg.errors.InvalidParameterValue as error:
+            if " is running" not in str(error) and " is done" not in str(error):
+                raise
+            self.used[f"{name}: too late"] += 1
             return
         for (job,) in changed:
             self.given[name].setdefault(job, before)

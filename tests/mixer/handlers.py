@@ -36,8 +36,9 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
     "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
-    "mix.steps": {"tags": ("steps",), "when_dead": follow_up, "finish_within": 3600},
+    "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
     "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
+    "mix.every": {"every": 2, "jitter": 1, "progress_timeout": 20, "payload": {"account": 98}},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
 }  # fmt: skip
@@ -68,6 +69,7 @@ def _end(job: Job, act: str, tenant: int, until: float) -> None:
 
 
 async def _run(job: Job, act: str, tenant: int, until: float) -> None:
+    job.progress(0.5)
     await asyncio.sleep({"slow": 0.2, "hang": min(2 * TIMEOUT_S, until - time.time())}.get(act, 0.01))
     _end(job, act, tenant, until)
     if act == "write":

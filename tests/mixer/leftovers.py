@@ -20,7 +20,7 @@ WITH_PARTS: Final = ("stream_event",)
 NOT_OF_JOBS: Final = (
     "history", "history_default", "jobs", "tally", "run_stats", "session", "look", "lane", "parent", "waiting", "queue",
     "place", "pace", "schedule", "schedule_version", "handler", "follow_up",
-    "handler_version", "rebuild", "migration", "relay",
+    "handler_version", "handler_parameters", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
     "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job", "past_release", "thinning", "figure",
 )  # fmt: skip

@@ -34,7 +34,7 @@ GROUPS: Final[list[Callable[[random.Random, list[int]], Options]]] = [
     lambda rng, _: {"priority": rng.randint(-2, 2)},
     lambda rng, _: rng.choice([{"in_": rng.uniform(0, 1.5)}, {"run_at": datetime.now(UTC) + timedelta(seconds=1)}]),
     lambda rng, _: {"max_attempts": rng.randint(1, 3), "max_crashes": rng.randint(0, 2)},
-    lambda rng, _: {"timeout": TIMEOUT_S},
+    lambda rng, _: {rng.choice(["timeout", "progress_timeout"]): TIMEOUT_S},
     lambda rng, _: {"start_within": rng.choice([0.2, 2, 3600])},
     lambda rng, _: {"finish_within": rng.choice([0.2, 2, 3600])},
     lambda rng, _: {"on_conflict": rng.choice(["replace", "replace", "raise"])},
@@ -114,7 +114,7 @@ class Producer:
 
     def _choose(self, way: str) -> Asked:
         rng, now = self._rng, time.time()
-        kind = rng.choice([kind for kind in DECLARED if kind != "mix.cron"])
+        kind = rng.choice([kind for kind in DECLARED if kind not in ("mix.cron", "mix.every")])
         options: Options = {"headers": {"n": len(self.asked)}}
         for group in GROUPS:
             if rng.random() < _CHOSEN:
@@ -160,7 +160,8 @@ class Producer:
 
     def _schedule(self, job: Asked) -> list[Any]:
         name = f"mix:{self._rng.randrange(2)}"
-        add_schedule(self._conn, name, job.kind, job.payload, cron="*/2 * * * * *", **job.options)
+        timing = self._rng.choice([{"cron": "*/2 * * * * *"}, {"every": 2, "jitter": 1}])
+        add_schedule(self._conn, name, job.kind, job.payload, **timing, **job.options)
         return [(None, False)]
 
     def _new(self, job: Asked) -> NewJob:

@@ -41,6 +41,7 @@ from supervisor import (
     Unavailable,
     answer_step,
     cancel_jobs,
+    correct_job,
     delete_jobs,
     enqueue,
     enqueue_batch,
@@ -214,6 +215,7 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(list_jobs(sync, status=["dead", "waiting"], payload_contains={"user": 7}), JobList)
     assert_type([one.steps[0].name for one in await list_jobs(aio, before=7)], list[str])
     answer_step(sync, 7, "charge", "paid")
+    assert_type(correct_job(sync, 7, {"to": "ann"}, retry=True).status, str)
 
 
 def kinds(*handlers: Handler[...]) -> list[str]:

@@ -59,9 +59,11 @@ class EmbeddedPostgres:
     """One process's use of an embedded server: `conninfo = EmbeddedPostgres().start()`, later `stop()`.
 
     A process may have only one of these at a time per data directory, because `users.lock` counts processes.
+    If it is *quiet*, it does not log its start and stop.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, quiet: bool = False) -> None:
+        self._quiet = quiet
         self.cluster: Cluster | None = None
         self._users_fd: int | None = None
         self._pid = 0
@@ -101,12 +103,13 @@ class EmbeddedPostgres:
             name = "postgres" if project is None else database_of(self.cluster.conninfo, project)
             self._address = self.cluster.address(name)
         atexit.register(self.stop)
-        log.info(
+        self._tell(
             "embedded_postgres.joined" if joined else "embedded_postgres.started",
             reason="no database address is set (SUPERVISOR_DATABASE_URL)",
             data_dir=str(home),
             database=name,
             version=version,
+            extensions="only vector; for others, such as pg_trgm, see docs/install.md",
             seconds=round(time.monotonic() - began, 3),
         )
         return self._address
@@ -125,12 +128,16 @@ class EmbeddedPostgres:
                 try:
                     fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except OSError:  # other processes hold the shared lock
-                    log.info("embedded_postgres.left_running", data_dir=str(home), reason="others use it")
+                    self._tell("embedded_postgres.left_running", data_dir=str(home), reason="others use it")
                     return
                 self.cluster.stop()
-                log.info("embedded_postgres.stopped", data_dir=str(home))
+                self._tell("embedded_postgres.stopped", data_dir=str(home))
         finally:
             os.close(fd)
+
+    def _tell(self, event: str, **fields: object) -> None:
+        if not self._quiet:
+            log.info(event, **fields)
 
     def __enter__(self) -> Self:
         return self

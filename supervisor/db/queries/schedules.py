@@ -66,7 +66,7 @@ class Schedule(NamedTuple):
     Attributes:
         name: The name of the entry.
         kind, queue: Those of its jobs.
-        cron, tz, missed: The settings that apply now.
+        cron, tz, missed: The settings that apply now. For an interval, *cron* is a text such as "every 90m".
         defined_cron, defined_tz, defined_missed: Those of the handler, or of the application that has added the entry.
         added_at: When an application added it. None: a handler declares it.
         set_at, set_by: When an operator changed its settings, and who did.
@@ -77,6 +77,7 @@ class Schedule(NamedTuple):
         fired, skipped: How many of its ticks were fired, and how many were not.
         last_tick, last_at, last_job: The last tick that was fired, when that happened, and the id of its job.
         now: The database's clock when this was read.
+        jitter_s: The most seconds by which its jobs are due after their ticks.
     """
 
     name: str
@@ -102,6 +103,7 @@ class Schedule(NamedTuple):
     last_job: int | None
     now: datetime
     added_at: datetime | None = None
+    jitter_s: float = 0.0
 
     @property
     def state(self) -> str:

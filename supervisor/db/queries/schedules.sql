@@ -7,7 +7,7 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
        s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
        to_json(s.retired_at) #>> '{}', to_json(s.next_at) #>> '{}', s.problem, s.fired, s.skipped,
        to_json(s.last_tick) #>> '{}', to_json(s.last_at) #>> '{}', s.last_job, to_json(clock_timestamp()) #>> '{}',
-       to_json(s.added_at) #>> '{}'
+       to_json(s.added_at) #>> '{}', coalesce(s.set_jitter, s.jitter)
   from {schema}.schedule s
  where %(prefix)s::text is null or starts_with(s.name, %(prefix)s::text)
  order by s.retired_at is not null, s.name
@@ -113,7 +113,12 @@ select count(*) filter (where p.is_new)
 
 
 -- add_schedule: add an entry of the application. See functions/085_cron.sql.
-select {schema}.add_schedule(%(name)s, %(kind)s, %(cron)s, %(payload)s::jsonb, %(tz)s, %(missed)s, %(options)s::jsonb)
+select {schema}.add_schedule(%(name)s, %(kind)s, %(cron)s, %(payload)s::jsonb, %(tz)s, %(missed)s, %(options)s::jsonb,
+                             make_interval(secs => %(every)s::float8), make_interval(secs => %(jitter)s::float8))
+
+
+-- cron_in_use: whether an entry was added or set with this expression. See functions/084_timing.sql.
+select {schema}.cron_in_use(%(cron)s)
 
 
 -- remove_schedule: remove an entry of the application. See functions/085_cron.sql.
@@ -133,7 +138,8 @@ select r.id, r.created from {schema}.run_schedule(%(name)s, by => %(by)s) r
 
 
 -- set_schedule: a command of an operator. See functions/085_cron.sql.
-select {schema}.set_schedule(%(name)s, cron => %(cron)s, tz => %(tz)s, missed => %(missed)s, by => %(by)s)
+select {schema}.set_schedule(%(name)s, cron => %(cron)s, tz => %(tz)s, missed => %(missed)s, by => %(by)s,
+                             every => make_interval(secs => %(every)s::float8), jitter => make_interval(secs => %(jitter)s::float8))
 
 
 -- unset_schedule: a command of an operator. See functions/085_cron.sql.

@@ -10,6 +10,7 @@ from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.outcome import RECYCLED
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
+from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
     BEGUN_BY_HEADER,
     FOLLOW_UP_HEADER,
@@ -139,6 +140,7 @@ PLACEHOLDERS: Final = {
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",
     "max_ended_bytes": str(MAX_ENDED_BYTES),
+    "progress_header": f"'{PROGRESS_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",
     "branch_end_step": f"'{BRANCH_END_STEP}'",
     "timer_step": f"'{TIMER_STEP}'",

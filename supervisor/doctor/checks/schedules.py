@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
-from supervisor.model.cron import Timetable
+from supervisor.model.timetable import Timetable, misleading_step
 from supervisor.runtime.formatting import count, length
 
 _MOST_NAMES = 5
@@ -25,6 +25,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
                 "start a supervisor: `supervisor run`; if one runs, its log says why it cannot reach the database",
             )
         )
+    misleading: dict[str, list[str]] = {}
     for one in live:
         if one.problem is not None:
             found.append(
@@ -44,6 +45,16 @@ async def schedules(context: Context) -> Iterable[Verdict]:
                     "install time zone data here: `pip install --upgrade tzdata`",
                 )
             )
+        else:
+            if (reason := misleading_step(one.cron)) is not None:
+                misleading.setdefault(reason, []).append(one.name)
+    found += [
+        warning(
+            f"the expression of {_named(names)} {reason}",
+            "correct it where it is declared or added; `supervisor schedules list --runs 3` shows when it fires now",
+        )
+        for reason, names in misleading.items()
+    ]
     retired = [one.name for one in entries if one.retired_at is not None]
     if retired:
         found.append(

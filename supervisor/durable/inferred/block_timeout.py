@@ -6,7 +6,7 @@
 Always true: a block that ends after its limit is not committed. The limit has ended before a commit or a rollback is
 sent, so it interrupts neither.
 
-Elsewhere: the transaction (transaction_block.py); a block that does not end (worker/step_limits.py).
+Elsewhere: the transaction (transaction_block.py); a block that does not end (worker/time_limits.py).
 """
 
 from __future__ import annotations

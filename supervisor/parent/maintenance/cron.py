@@ -16,7 +16,7 @@ once this supervisor has stored the options of its handlers.
 There may be thousands of entries. A look reads only those that are due or new, and many of them share a statement. If
 that fails, each is sent by itself, so that one bad entry holds up no other.
 
-Elsewhere: ticks (supervisor/model/cron.py); what the statements promise (db/schema/functions/085_cron.sql).
+Elsewhere: ticks (supervisor/model/timetable.py); what the statements promise (db/schema/functions/085_cron.sql).
 """
 
 import asyncio
@@ -32,8 +32,9 @@ from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries.schedules import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.metrics import bounded_label, metrics
-from supervisor.model.cron import CronEntry, Due, Timetable
+from supervisor.model.cron import MAX_MISSED, CronEntry
 from supervisor.model.keys import filled_for_schedule
+from supervisor.model.timetable import Due, Timetable
 from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import encryption
@@ -48,6 +49,7 @@ _AGAIN_S: Final = 0.02
 _TELL_AGAIN_S: Final = 600.0
 _FILL_S: Final = 30.0
 _TOGETHER: Final = 100  # so many entries share a statement
+_MOST_TICKS: Final = MAX_MISSED  # and so many jobs, if the entries make up for missed ticks
 _CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
 log = get_logger("cron")
@@ -252,8 +254,17 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
 
     An entry whose jobs have a unique key is alone: adding its job may wait for another transaction.
     """
-    free = [entry for entry in entries if not entry.keyed or entry.next_at is None]
-    yield from (free[start : start + _TOGETHER] for start in range(0, len(free), _TOGETHER))
+    part: list[Open] = []
+    ticks = 0
+    for entry in (entry for entry in entries if not entry.keyed or entry.next_at is None):
+        most = min(entry.missed, 1 + int((entry.now - (entry.next_at or entry.now)).total_seconds()))  # one a second
+        if len(part) == _TOGETHER or ticks + most > _MOST_TICKS:
+            yield part
+            part, ticks = [], 0
+        part.append(entry)
+        ticks += most
+    if part:
+        yield part
     yield from ([entry] for entry in entries if entry.keyed and entry.next_at is not None)
 
 

@@ -47,6 +47,7 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_s", "upto", "among", "service", "text"), None),
+    "every": None, "jitter": None,
 }
 
 PLAIN = """
@@ -194,6 +195,11 @@ CASES = [
     *each("doctor_first_id outbox_sent ended_depths", topic=None, grows=ALL),  # for people, on a connection of its own
     *each("key_usage unreceived_messages", grows=ALL),  # an operator asks to search all that is stored
     *each("schedules schedule_counts", prefix=None, grows=ROWS),  # they are about all schedules
+    case("cron_in_use", grows=ROWS),  # the same; only a misleading expression is looked up
+    case("job_to_correct", "correct_job", id="$dead", arguments='{"a": 1}', remove="[]", retry=True),
+    case("store_correction", id="$dead", changed='["a"]', before="{}", after="{}", retry=False),
+    case(f"select correct_job({_NEW}, jsonb_build_object('a', 1), queue => 'other', retry => true)"),
+    case("select enqueue('k', jsonb_build_object('a', 1), tags => array['{a}'])"),
     case("unfilled_schedules", after="", name=None, grows=ROWS),  # the same
 
     # Supervisors.

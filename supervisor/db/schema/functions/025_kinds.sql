@@ -3,8 +3,8 @@
 -- declare_kinds: a supervisor declares the kinds for which it has handlers, and learns which kinds only others have.
 --
 -- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them,
---          and under `arguments` those that its keys name (filled_key). `when_dead` (062_follow_ups.sql) and `kill_after`
---          (048_finish_by.sql) are no options of its jobs.
+--          and under `arguments` those that its keys name (filled_key). `when_dead` (062_follow_ups.sql), `kill_after`
+--          (048_finish_by.sql) and `parameters` (083_correct.sql) are no options of its jobs.
 --          Former names of handlers are included. ttl_s: for how many seconds this is valid unless it is repeated.
 -- Rule     Two sets of handlers may declare a kind differently. Then the set that appeared last applies, until its last
 --          supervisor has stopped. A set that was away for 15 minutes counts as new. So during a deploy the old release
@@ -37,11 +37,20 @@ begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0)) then
         delete from {schema}.handler_version v where v.expires_at < v_now - v_memory;
         with counts as materialized (
-            select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after}'::text[] as options, k.options -> 'when_dead' as when_dead
+            select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after,parameters}'::text[] as options,
+                   k.options -> 'when_dead' as when_dead, k.options -> 'parameters' as parameters
               from {schema}.handler_version v
              cross join lateral jsonb_each(v.kinds) as k (kind, options)
              where v.expires_at > v_now
              order by k.kind, v.first_seen desc, v.digest),
+        undescribed as (  -- a supervisor of an earlier release has the handler now
+            delete from {schema}.handler_parameters p using counts c where c.kind = p.kind and c.parameters is null),
+        described as (
+            insert into {schema}.handler_parameters (kind, parameters)
+            select c.kind, c.parameters from counts c
+             where c.parameters is not null
+               and not exists (select from {schema}.handler_parameters p where p.kind = c.kind and p.parameters = c.parameters)
+                on conflict (kind) do update set parameters = excluded.parameters),
         plain as (
             delete from {schema}.handler h using counts c where c.kind = h.kind and c.options = '{}'),
         declared as (
@@ -115,7 +124,41 @@ begin
 end
 $fn$;
 
--- completed: one element of a bulk with what its handler declares, and with its keys filled. Internal.
+-- filled_tags: a JSON array of tags with the job's arguments in place of the names in braces. Internal.
+--
+-- A tag that cannot be filled, or that would be no valid tag then, stays as it is, with a warning.
+-- Params   p_own: those that the job has brought. If the payload is encrypted, its producer has filled these, and has
+--          added those of the handler. So a tag of the handler is left out if one of these has its form.
+create or replace function {schema}.filled_tags(p_tags jsonb, p_own jsonb, p_payload jsonb, p_arguments jsonb) returns jsonb
+language plpgsql immutable as $fn$
+declare
+    c_space constant text := E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]';  -- as in Python
+    v_all  jsonb := '[]';
+    v_tag  jsonb;
+    v_made text;
+begin
+    for v_tag in select jsonb_array_elements(p_tags) loop
+        if jsonb_typeof(v_tag) = 'string' and v_tag::text like '%{%' then
+            begin
+                v_made := {schema}.filled_key('tags', v_tag #>> '{}', p_payload, p_arguments, not p_own @> v_tag);
+                if length(v_made) > 100 or v_made collate "C" ~ (E'[,\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]|^' || c_space || '|' || c_space || '$') then
+                    raise exception 'it would be too long, or have a comma, a control character or a space at its ends' using errcode = '22023';
+                end if;
+                v_tag := to_jsonb(v_made);
+            exception when invalid_parameter_value then
+                continue when p_payload ?& '{key_id,encrypted}' and exists (
+                    select from jsonb_array_elements_text(p_own) as o (tag)
+                     where o.tag like regexp_replace(replace(replace(v_tag #>> '{}', '%', ',%'), '_', ',_'), '[{][^{}]+[}]', '%', 'g') escape ',');
+                raise warning 'the tag % is stored with its braces: %', v_tag, sqlerrm;
+            end;
+        end if;
+        v_all := v_all || jsonb_build_array(v_tag);
+    end loop;
+    return v_all;
+end
+$fn$;
+
+-- completed: one element of a bulk with what its handler declares, and with its keys and tags filled. Internal.
 --
 -- Params   p_options: what the handler declares; null: nothing. p_place: how errors name the element.
 create or replace function {schema}.completed(p_job jsonb, p_options jsonb, p_place text) returns jsonb
@@ -131,6 +174,10 @@ begin
                 p_job ->> v_option is null));
         end if;
     end loop;
+    if v_job ->> 'tags' like '%{%' and jsonb_typeof(v_job -> 'tags') = 'array' then
+        v_job := v_job || jsonb_build_object('tags', {schema}.filled_tags(
+            v_job -> 'tags', coalesce(nullif(p_job -> 'tags', 'null'), '[]'), coalesce(p_job -> 'payload', '{}'), p_options -> 'arguments'));
+    end if;
     return v_job;
 end
 $fn$;
@@ -143,7 +190,7 @@ begin
         return p_jobs;
     end if;
     if p_jobs @? '$[*] ? (@.unique_key like_regex "[{]" || @.ordering_key like_regex "[{]" || @.concurrency_key like_regex "[{]"
-                          || @.rate_key like_regex "[{]" || @.fair_key like_regex "[{]")'
+                          || @.rate_key like_regex "[{]" || @.fair_key like_regex "[{]" || @.tags[*] like_regex "[{]")'
        or exists (select from {schema}.handler)
           and exists (select from jsonb_array_elements(p_jobs) as e (job) join {schema}.handler h on h.kind = e.job ->> 'kind') then
         return (select jsonb_agg(case when e.job -> 'as_given' = 'true' then e.job

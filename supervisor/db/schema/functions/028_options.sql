@@ -108,6 +108,7 @@ language sql stable as $fn$
             then 'unique_for is not given, and unique_states has one that ends never'
         when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
         when p_finish_within_s <= 0 or p_finish_within_s > 316224000 then 'finish_within must be above 0 and at most 3660 days'
+        when p_progress_timeout_s <= 0 or p_progress_timeout_s > 31622400 then 'progress_timeout must be above 0 and at most 366 days'
         when p_tags is null then null
         when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
         when strpos(array_to_string(p_tags, ''), ',') > 0

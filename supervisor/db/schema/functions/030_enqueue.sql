@@ -4,10 +4,11 @@
 -- Params   kind: the name of the handler. payload: its arguments, as a JSON object. headers: a JSON object beside them.
 --          run_at, delay: a point in time, or the time from now. Without either, or with a time in the past, the job
 --          is due now. priority: -100 to 100, a lower number runs sooner. timeout: how long one run may take.
+--          progress_timeout: how long a run may go without reporting progress.
 --          tags: labels by which the job is found.
 --          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
 --          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
---          no keys. Each key may name arguments of the job in braces (filled_key).
+--          no keys. Each key and tag may name arguments of the job in braces (filled_key).
 --          as_given: take nothing from the handler, and fill no key. Use it if your client has applied
 --          the defaults and filled the keys itself.
 --          unique_key: at most one queued or running job has it. on_conflict: what happens if another job has it: skip
@@ -55,7 +56,7 @@ begin
                h.options - '{queue,priority,max_attempts,max_crashes}'::text[]
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
           from (select) as one left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
-        if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat({enqueue.keys_names}), '{') > 0 then
+        if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat({enqueue.keys_names}, array_to_string(enqueue.tags, '')), '{') > 0 then
             select {x.declared_completed} into {enqueue.declared_names}
               from jsonb_to_record({schema}.completed(
                        jsonb_strip_nulls(jsonb_build_object({enqueue.declared_pairs})) || jsonb_build_object('payload', enqueue.payload),
@@ -99,6 +100,9 @@ begin
         end if;
         if v_problem is not null then
             raise exception '%', v_problem using errcode = '22023';
+        end if;
+        if enqueue.progress_timeout is not null then
+            enqueue.headers := enqueue.headers || jsonb_build_object({progress_header}, extract(epoch from enqueue.progress_timeout)::float8);
         end if;
     end if;
     if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a row is all that it needs

@@ -13,7 +13,9 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
 ) language sql stable as $fn$
     select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, 'default'), coalesce(x.priority, 0),
            greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => coalesce(x.delay, 0)))), p_now,
-           coalesce(x.max_attempts, 20), coalesce(x.max_crashes, 3), make_interval(secs => x.timeout), coalesce(x.headers, '{}')
+           coalesce(x.max_attempts, 20), coalesce(x.max_crashes, 3), make_interval(secs => x.timeout),
+           case when p_job ->> 'progress_timeout' is null then coalesce(x.headers, '{}')
+                else coalesce(x.headers, '{}') || jsonb_build_object({progress_header}, (p_job ->> 'progress_timeout')::float8) end
       from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
 $fn$;
 
@@ -178,7 +180,7 @@ $fn$;
 -- enqueue_many: add many jobs in one statement. The result is the same as if enqueue was called for each.
 --
 -- Params   jobs: a JSON array of objects with the names of enqueue's parameters. run_at is ISO text; delay, timeout,
---          rate_period, unique_for, start_within and finish_within are seconds; after is an array of ids.
+--          progress_timeout, rate_period, unique_for, start_within and finish_within are seconds; after is an array of ids.
 --          Jobs that differ only in payloads and keys are read much faster as {"like": one such object, "each":
 --          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`.
 -- Returns  one row per job: ord (from 1), id, created.
@@ -225,10 +227,10 @@ begin
             raise exception '%', v_problem using errcode = '22023';
         end if;
         enqueue_many.jobs := jsonb_build_array(v_like);
-        -- Keys that name arguments are filled from each payload, so such jobs need the long form.
+        -- Keys and tags that name arguments are filled from each payload, so such jobs need the long form.
         if v_like -> 'as_given' is distinct from 'true' and ((v_each - 'payload')::text like '{%{%' or exists (
-            select from unnest(array[{keys_texts}]) as k (name)
-             where coalesce(v_like ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_like ->> 'kind')) like '%{%')) then
+            select from unnest(array[{keys_texts}, 'tags']) as k (name)
+             where concat(v_like ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_like ->> 'kind')) like '%{%')) then
             select jsonb_agg(l.job order by l.ord), null into enqueue_many.jobs, v_each from {schema}.long_form(v_like, v_each) l;
         end if;
     end if;

@@ -1,7 +1,8 @@
 -- noted: add an entry to the record of what happened to a job. The last ten entries are kept. Internal.
 --
 -- If several entries in a row say that the kind is unknown, or that a need is away, only the last of these is kept.
--- Otherwise they would push out the reasons of earlier failures.
+-- Otherwise they would push out the reasons of earlier failures. Nothing pushes out the last three corrections
+-- (083_correct.sql).
 -- Params   p_entry: an object with "at", "event" and further fields. Events are those of move_jobs that had an error (with
 --          "attempt", "claims", "error"), and commands of operators: retried, cancelled (for a running job: it was
 --          asked to stop), rescheduled (with "was", "to"). Commands have "by", the database role. A cancel has
@@ -10,7 +11,9 @@ create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns
 language sql immutable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
                 when p_entry ->> 'event' in ('unknown', 'unavailable') and p_errors -> -1 ->> 'event' = p_entry ->> 'event' then p_errors - -1
-                when jsonb_array_length(p_errors) >= 10 then p_errors - 0
+                when jsonb_array_length(p_errors) >= 10 then p_errors - case
+                    when p_errors -> 0 ->> 'event' <> 'corrected' then 0 when p_errors -> 1 ->> 'event' <> 'corrected' then 1
+                    when p_errors -> 2 ->> 'event' <> 'corrected' then 2 when p_errors -> 3 ->> 'event' <> 'corrected' then 3 else 0 end
                 else p_errors end || p_entry
 $fn$;
 

@@ -4,89 +4,10 @@
 --                  So it is fired once or not at all, even if a process dies in between. A second supervisor finds
 --                  another next_at.
 -- Clock            Only the database's clock counts. Supervisors compute ticks from it.
--- Ticks            Supervisors compute them. Here expressions and time zones are only checked (cron_problem).
+-- Ticks            Supervisors compute them. Here expressions and time zones are only checked (084_timing.sql).
 --                  A command that changes the ticks stores its time in plan_from. So the first tick after it counts,
 --                  even if no supervisor runs before that tick.
 -- Rights           Functions for operators run with the rights of their owner, as retry_job does.
-
--- cron_problem: describe what is wrong with a cron expression; null if nothing is found. Internal.
---
--- It follows the rules of supervisor/model/cron.py. But only that module finds days that never fall on the given
--- weekdays.
-create or replace function {schema}.cron_problem(p_cron text) returns text
-language plpgsql immutable as $fn$
-declare
-    c_names  constant text[] := '{second,minute,hour,day-of-month,month,day-of-week}';
-    c_lows   constant integer[] := '{0,0,0,1,1,0}';
-    c_highs  constant integer[] := '{59,59,23,31,12,7}';
-    c_months constant text[] := '{JAN,FEB,MAR,APR,MAY,JUN,JUL,AUG,SEP,OCT,NOV,DEC}';
-    c_days   constant text[] := '{SUN,MON,TUE,WED,THU,FRI,SAT}';
-    -- Use the collation "C", because in a Turkish one the upper case of i is another letter than I.
-    v_fields text[] := regexp_split_to_array(btrim(upper(p_cron collate "C"), E' \t\n\r\f\v'), '[ \t\n\r\f\v]+');
-    v_number text := '[0-9]{1,9}';
-    v_term   text;
-    v_match  text[];
-    v_low    integer;
-    v_high   integer;
-    v_step   integer;
-    v_first  integer := 99;  -- the lowest day of the month
-    v_months integer[] := '{}';
-begin
-    if p_cron is null or octet_length(p_cron) > 200 then
-        return 'cron must be at most 200 bytes long';
-    end if;
-    if btrim(p_cron) = '' or cardinality(v_fields) not in (5, 6) then
-        return format('cron has %s fields, must have 5 or 6: minute hour day month weekday, optionally a second before them',
-                      case when btrim(p_cron) = '' then 0 else cardinality(v_fields) end);
-    end if;
-    if cardinality(v_fields) = 5 then
-        v_fields := array['0'] || v_fields;
-    end if;
-    for i in 1 .. 6 loop
-        foreach v_term in array string_to_array(v_fields[i], ',') loop
-            if i = 4 and v_term ~ '^LW?(/0{0,8}[1-9][0-9]{0,8})?$' then
-                v_first := 1;
-                continue;
-            elsif i = 6 and (v_term ~ '^0{0,8}[0-7]L$' or v_term ~ '^(0{0,8}[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)#0{0,8}[1-5]$') then
-                continue;
-            end if;
-            -- Names become numbers. Then each term is a number, a range or a star, with or without a step.
-            v_match := regexp_match(v_term, '^(?:([*])|([A-Z]{3}|' || v_number || ')(?:-([A-Z]{3}|' || v_number || '))?)(?:/(' || v_number || '))?$');
-            if v_match is null then
-                return format('cron is not a cron expression: bad %s', c_names[i]);
-            end if;
-            for n in 2 .. 3 loop
-                if v_match[n] ~ '^[A-Z]' then
-                    v_match[n] := case when i = 5 then array_position(c_months, v_match[n])
-                                       when i = 6 then array_position(c_days, v_match[n]) - 1 end;
-                    if v_match[n] is null then
-                        return format('cron is not a cron expression: bad %s', c_names[i]);
-                    end if;
-                end if;
-            end loop;
-            v_low := coalesce(v_match[2]::integer, c_lows[i]);
-            v_step := coalesce(v_match[4]::integer, 1);
-            v_high := case when v_match[1] is not null then c_highs[i]
-                           when v_match[3] is not null then v_match[3]::integer
-                           when v_match[4] is not null then c_highs[i] else v_low end;
-            if v_low < c_lows[i] or v_high > c_highs[i] or v_low > v_high or v_step = 0 then
-                return format('cron is not a cron expression: bad %s', c_names[i]);
-            end if;
-            if i = 4 then
-                v_first := least(v_first, v_low);
-            elsif i = 5 then
-                v_months := v_months || array(select generate_series(v_low, v_high, v_step));
-            end if;
-        end loop;
-    end loop;
-    -- If the day or the weekday begins with a star, both must match.
-    if (v_fields[4] like '*%' or v_fields[6] like '*%')
-       and v_first > (select max((array[31,29,31,30,31,30,31,31,30,31,30,31])[m]) from unnest(v_months) m) then
-        return 'cron is not a cron expression: bad day-of-month';
-    end if;
-    return null;
-end
-$fn$;
 
 -- declare_schedules: a supervisor declares which kinds it runs and which entries they have. The table of entries is
 -- updated.
@@ -132,28 +53,28 @@ begin
         -- Two kinds may have an entry of the same name. Only one of them is kept.
         select distinct on (d.name) d.* from jsonb_to_recordset(v_defined) as d (
             name text, kind text, cron text, tz text, missed integer, queue text, priority integer,
-            max_attempts integer, max_crashes integer, unique_key text, payload jsonb, options jsonb)
+            max_attempts integer, max_crashes integer, unique_key text, payload jsonb, options jsonb, jitter float8)
          order by d.name, d.kind),
     written as (
         insert into {schema}.schedule as s (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes, unique_key, payload,
-                                            options)
+                                            options, jitter)
         select d.name, d.kind, d.cron, d.tz, d.missed, d.queue, d.priority, d.max_attempts, d.max_crashes, d.unique_key, d.payload,
-               coalesce(d.options, '{}')
+               coalesce(d.options, '{}'), coalesce(d.jitter, 0)
           from defined d
             on conflict (name) do update
            set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
                priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
                unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, retired_at = null, updated_at = v_now,
-               revision = s.revision + 1,
+               jitter = excluded.jitter, revision = s.revision + 1,
                plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from end,
                next_at = case when coalesce(s.set_cron, s.cron) = coalesce(s.set_cron, excluded.cron)
                                and coalesce(s.set_tz, s.tz) = coalesce(s.set_tz, excluded.tz) then s.next_at end
          where s.added_at is null  -- the name belongs to the application
            and (s.retired_at is not null
-            or (s.kind, s.cron, s.tz, s.missed, s.queue, s.priority, s.max_attempts, s.max_crashes, s.unique_key, s.payload, s.options)
+            or (s.kind, s.cron, s.tz, s.missed, s.queue, s.priority, s.max_attempts, s.max_crashes, s.unique_key, s.payload, s.options, s.jitter)
                is distinct from (excluded.kind, excluded.cron, excluded.tz, excluded.missed, excluded.queue, excluded.priority,
                                  excluded.max_attempts, excluded.max_crashes, excluded.unique_key, excluded.payload,
-                                 excluded.options))
+                                 excluded.options, excluded.jitter))
         returning s.name)
     select coalesce(array_agg(w.name), '{}') into v_changed from written w;
     with retired as (
@@ -177,21 +98,23 @@ begin
        set next_at = coalesce(s.next_at, p_next_at), problem = p_problem, updated_at = clock_timestamp(),
            plan_from = case when p_next_at is null then s.plan_from end
      where s.name = p_name and s.revision = p_revision and (s.next_at is null or p_problem is not null)
+       -- Supervisors before release 0.4 cannot read an interval. They leave such an entry to the others.
+       and (coalesce(s.set_cron, s.cron) like 'every %' and p_problem like 'cron: has 2 fields%') is not true
        and (s.next_at is null and p_next_at is not null or s.problem is distinct from p_problem);
     return found;
 end
 $fn$;
 
--- keys_to_fill: the keys that an encrypted job takes from its handler and that have braces, and under `arguments` those
--- that they name; null if there are none. Internal.
+-- keys_to_fill: the keys and tags that an encrypted job takes from its handler and that have braces, and under
+-- `arguments` those that they name; null if there are none. Internal.
 --
 -- The database cannot fill these. So the producer or a supervisor does, and stores {"from": this value, "keys": the
 -- filled keys} as `filled` in the options of the entry. They apply only while the handler declares the same.
 create or replace function {schema}.keys_to_fill(p_job jsonb) returns jsonb
 language sql stable as $fn$
     select (select jsonb_object_agg(k, h.options -> k)
-              from unnest(array[{keys_texts}]) as k
-             where h.options ->> k like '%{%' and p_job ->> k is null)
+              from unnest(array[{keys_texts}, 'tags']) as k
+             where h.options ->> k like '%{%' and (p_job ->> k is null or k = 'tags'))
            || jsonb_build_object('arguments', coalesce(h.options -> 'arguments', '{}'))
       from {schema}.handler h
      where h.kind = p_job ->> 'kind' and p_job -> 'payload' ? 'key_id' and p_job -> 'payload' ->> 'encrypted' like 'gAAAAA%'
@@ -210,10 +133,14 @@ language sql stable as $fn$
                'queue', p_row.queue, 'priority', p_row.priority, 'max_attempts', p_row.max_attempts,
                'max_crashes', p_row.max_crashes, 'unique_key', p_row.unique_key, 'as_given', true)
                    when not p_row.options ? 'filled' then '{}'
-                   when p_row.options -> 'filled' -> 'from' = {schema}.keys_to_fill(
-                            p_row.options || jsonb_build_object('kind', p_row.kind, 'payload', p_row.payload))
-                       then p_row.options -> 'filled' -> 'keys'
-                   else '{}' end
+                   else (select case when f.made_from = k.declared and f.keys ? 'tags'
+                                     then f.keys || jsonb_build_object('tags', coalesce(p_row.options -> 'tags', '[]') || (f.keys -> 'tags'))
+                                     -- Releases before 0.4 fill no tags.
+                                     when f.made_from - 'tags' = k.declared - 'tags' then f.keys - 'tags'
+                                     else '{}' end
+                           from (select p_row.options -> 'filled' -> 'from', p_row.options -> 'filled' -> 'keys') as f (made_from, keys),
+                                {schema}.keys_to_fill(p_row.options || jsonb_build_object('kind', p_row.kind, 'payload', p_row.payload))
+                                as k (declared)) end
 $fn$;
 
 -- fire_ticks: add the jobs for an entry's due ticks and set the next tick, in one statement.
@@ -224,6 +151,8 @@ $fn$;
 -- Returns  one row: the last job; how many seconds late its tick was; how many ticks added no job because another job
 --          has the entry's unique key (these count as skipped). No row: another supervisor has fired the ticks, the
 --          entry was changed, paused or retired, or it is not due yet by the database's clock.
+-- Jitter   A job is due after its tick by a share of the jitter that follows from the entry's name. For a tick that is
+--          over a minute late this counts from now, so that the jobs are spread after an outage too.
 -- Locks    the entry's row, with SKIP LOCKED: the transaction that has locked it fires it. With a unique_key also the
 --          locks of enqueue.
 create or replace function {schema}.fire_ticks(
@@ -236,6 +165,7 @@ declare
     v_tick    timestamptz;
     v_last    timestamptz;  -- the last tick that added a job
     v_created boolean;
+    v_later   interval;
 begin
     select s.* into v_row from {schema}.schedule s
      where s.name = p_name and s.revision = p_revision and s.next_at = p_at and p_at <= v_now
@@ -247,10 +177,13 @@ begin
     end if;
     job := v_row.last_job;
     held := 0;
+    v_later := make_interval(secs => nullif(coalesce(v_row.set_jitter, v_row.jitter), 0) * (hashtextextended(p_name, 0) & 1048575) / 1048576);
     foreach v_tick in array p_ticks loop
         select e.id, e.created into job, v_created
           from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(v_row, jsonb_build_object(
-                   'schedule', p_name, 'tick', to_char(v_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))))) e;
+                   'schedule', p_name, 'tick', to_char(v_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')))
+                   || jsonb_strip_nulls(jsonb_build_object(
+                          'run_at', v_later + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end)))) e;
         if v_created then
             v_last := v_tick;
         else
@@ -355,25 +288,28 @@ $fn$;
 -- set_schedule: set when an entry is due, in place of what its handler declares, until unset_schedule. Values that are
 -- null stay as they are.
 --
--- Params   missed: the most missed ticks that are fired later, 0 to 1000.
+-- Params   missed: the most missed ticks that are fired later, 0 to 1000. every, jitter: as for add_schedule.
 -- When     from its first tick after now on.
 create or replace function {schema}.set_schedule(
-    name text, cron text default null, tz text default null, missed integer default null, by text default null
+    name text, cron text default null, tz text default null, missed integer default null, by text default null,
+    every interval default null, jitter interval default null
 ) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
     v_row {schema}.schedule;
 begin
-    if set_schedule.cron is null and set_schedule.tz is null and set_schedule.missed is null then
-        raise exception 'nothing to set: give cron, tz or missed' using errcode = '22023',
+    if num_nonnulls(set_schedule.cron, set_schedule.tz, set_schedule.missed, set_schedule.every, set_schedule.jitter) = 0 then
+        raise exception 'nothing to set: give cron, tz or missed, or every or jitter' using errcode = '22023',
             hint = 'unset_schedule goes back to what the handler says';
     end if;
     perform {schema}.check_timing(set_schedule.cron, set_schedule.tz, set_schedule.missed);
+    set_schedule.cron := {schema}.timing_of(set_schedule.cron, set_schedule.every, set_schedule.jitter);
     v_row := {schema}.check_schedule(set_schedule.name, set_schedule.by);
     update {schema}.schedule s
        set set_cron = coalesce(set_schedule.cron, s.set_cron), set_tz = coalesce(set_schedule.tz, s.set_tz),
            set_missed = coalesce(set_schedule.missed, s.set_missed), set_at = clock_timestamp(), set_by = set_schedule.by,
+           set_jitter = coalesce(extract(epoch from set_schedule.jitter), s.set_jitter),
            next_at = case when set_schedule.cron is null and set_schedule.tz is null then s.next_at end,
            plan_from = case when set_schedule.cron is null and set_schedule.tz is null then s.plan_from else clock_timestamp() end,
            problem = null, revision = s.revision + 1, updated_at = clock_timestamp()
@@ -391,34 +327,12 @@ declare
     v_row {schema}.schedule := {schema}.check_schedule(unset_schedule.name, null);
 begin
     update {schema}.schedule s
-       set set_cron = null, set_tz = null, set_missed = null, set_at = null, set_by = null, problem = null,
+       set set_cron = null, set_tz = null, set_missed = null, set_jitter = null, set_at = null, set_by = null, problem = null,
            next_at = case when s.set_cron is null and s.set_tz is null then s.next_at end,
            plan_from = case when s.set_cron is null and s.set_tz is null then s.plan_from else clock_timestamp() end,
            revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name and s.set_at is not null;
     return found;
-end
-$fn$;
-
--- check_timing: refuse an invalid expression, time zone or number of missed ticks. Internal. Values that are null are
--- not checked.
-create or replace function {schema}.check_timing(p_cron text, p_tz text, p_missed integer) returns void
-language plpgsql as $fn$
-declare
-    v_problem text := case when p_cron is not null then {schema}.cron_problem(p_cron) end;
-begin
-    if v_problem is not null then
-        raise exception '%', v_problem using errcode = '22023';
-    end if;
-    -- The view reads a file for each zone, which takes milliseconds. A zone that an entry has was checked before.
-    if p_tz <> 'UTC' and not exists (select from {schema}.schedule s where s.tz = p_tz)
-       and (p_tz ~ '^(posix|right)/|^(localtime|posixrules|Factory)$'
-            or not exists (select from pg_timezone_names z where z.name = p_tz)) then
-        raise exception 'tz is %, which is not a known time zone', quote_literal(p_tz) using errcode = '22023';
-    end if;
-    if p_missed not between 0 and 1000 then
-        raise exception 'missed is %, must be 0 to 1000', p_missed using errcode = '22023';
-    end if;
 end
 $fn$;
 
@@ -428,15 +342,16 @@ $fn$;
 --
 -- Params   name: of the entry, 1 to 300 bytes. kind, payload, options: of its jobs; options are those of an element of
 --          enqueue_many, without a time and parents. cron: five fields, or six with the second first. missed: the most
---          missed ticks that are fired later.
+--          missed ticks that are fired later. every: an interval in place of cron, counted from 1970 in UTC. jitter: its
+--          jobs are due up to so long after their ticks, each time by the same amount.
 -- Returns  whether the entry is new. If it was there, it gets all of these values. It keeps its pause, and its next tick if
 --          cron and tz are the same.
 -- Sends    one notification, if a supervisor waits for wake-ups.
 -- Locks    the entry of this name.
 -- Rights   as enqueue.
 create or replace function {schema}.add_schedule(
-    name text, kind text, cron text, payload jsonb default '{}', tz text default 'UTC', missed integer default 1,
-    options jsonb default '{}'
+    name text, kind text, cron text default null, payload jsonb default '{}', tz text default 'UTC', missed integer default 1,
+    options jsonb default '{}', every interval default null, jitter interval default null
 ) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
@@ -448,10 +363,11 @@ begin
     if add_schedule.name is null or octet_length(add_schedule.name) not between 1 and 300 then
         raise exception 'name must be 1 to 300 bytes long' using errcode = '22023';
     end if;
-    if num_nulls(add_schedule.cron, add_schedule.tz, add_schedule.missed, add_schedule.options) > 0 then
-        raise exception 'cron, tz, missed and options must not be null' using errcode = '22023';
+    if num_nulls(coalesce(add_schedule.cron, add_schedule.every::text), add_schedule.tz, add_schedule.missed, add_schedule.options) > 0 then
+        raise exception 'cron, tz, missed and options must not be null' using errcode = '22023', hint = 'every can take the place of cron';
     end if;
     perform {schema}.check_timing(add_schedule.cron, add_schedule.tz, add_schedule.missed);
+    add_schedule.cron := {schema}.timing_of(upper(add_schedule.cron collate "C"), add_schedule.every, add_schedule.jitter);
     if jsonb_typeof(add_schedule.options) <> 'object' then
         raise exception 'options must be a JSON object, not %', jsonb_typeof(add_schedule.options) using errcode = '22023';
     end if;
@@ -468,21 +384,21 @@ begin
     -- Keys that need an encrypted payload are left to others (keys_to_fill).
     add_schedule.options := add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null');
     v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
-    v_job := {schema}.completed_one(v_job || coalesce({schema}.keys_to_fill(v_job), '{}'), '');
+    v_job := {schema}.completed_one({schema}.as_declared(v_job, coalesce({schema}.keys_to_fill(v_job), '{}')), '');
     v_problem := coalesce({schema}.problem(v_job), {schema}.unless_kept({schema}.size_problem('payload', add_schedule.payload::text, 16384)));
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
     insert into {schema}.schedule as s (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes, unique_key, payload,
-                                        options, added_at, plan_from)
-    select add_schedule.name, add_schedule.kind, upper(add_schedule.cron collate "C"), add_schedule.tz, add_schedule.missed,
+                                        options, added_at, plan_from, jitter)
+    select add_schedule.name, add_schedule.kind, add_schedule.cron, add_schedule.tz, add_schedule.missed,
            n.queue, n.priority, n.max_attempts, n.max_crashes, add_schedule.options ->> 'unique_key', add_schedule.payload,
-           add_schedule.options, n.created_at, n.created_at
+           add_schedule.options, n.created_at, n.created_at, coalesce(extract(epoch from add_schedule.jitter), 0)
       from {schema}.new_job(v_job, clock_timestamp()) n
         on conflict (name) do update
        set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
            priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
-           unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, problem = null,
+           unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, jitter = excluded.jitter, problem = null,
            updated_at = clock_timestamp(), revision = s.revision + 1,
            next_at = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.next_at end,
            plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from else excluded.plan_from end

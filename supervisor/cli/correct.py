@@ -1,0 +1,61 @@
+"""`supervisor jobs correct`: change the arguments, the queue or the priority of a stored job."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from supervisor.cli.error_report import say
+from supervisor.cli.options import DatabaseUrl, DryRun, JobId, Json, Schema
+from supervisor.cli.schedules import By, user_name
+
+
+def correct(
+    job_id: JobId,
+    arguments: Annotated[
+        str, typer.Argument(metavar="[ARGUMENTS-JSON]", help="New values by name; the others stay. - reads stdin.")
+    ] = "{}",
+    remove: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="An argument to take out; repeatable.")
+    ] = None,
+    queue: Annotated[str | None, typer.Option(help="Move the job to this queue.")] = None,
+    priority: Annotated[int | None, typer.Option(help="-100 to 100; a smaller number runs sooner.")] = None,
+    retry: Annotated[bool, typer.Option("--retry", help="Put a dead or cancelled job back, or end a backoff.")] = False,
+    by: By = None,
+    dry_run: DryRun = False,
+    database_url: DatabaseUrl = None,
+    schema: Schema = None,
+    as_json: Json = False,
+) -> None:
+    """Change the arguments, queue or priority of a queued, dead or cancelled job.
+
+    If SUPERVISOR_HANDLERS can be imported here, the job's handler checks the arguments. Otherwise only their names and
+    plain types are checked.
+    """
+    from functools import partial
+
+    from supervisor import adapters
+    from supervisor.cli import kinds, output
+    from supervisor.cli.common import connection, load
+    from supervisor.cli.enqueue import payload_text
+    from supervisor.control.correction import Corrected, Correction
+    from supervisor.model.payload import parse_json
+
+    given = parse_json(payload_text(arguments), "arguments")
+    wanted = Correction(
+        job_id, given, remove=remove or (), queue=queue, priority=priority, retry=retry, by=user_name(by)
+    )
+    settings = load(database_url=database_url, schema=schema)
+    with connection(settings, dry_run=dry_run) as conn:
+        done = adapters.of(conn).run(wanted.carry_out(settings.schema_, partial(kinds.check, settings.handlers)))
+    assert isinstance(done, Corrected)
+    if as_json:
+        output.print_json({"id": job_id, **done._asdict()})
+        return
+    text = f"job {job_id} {'was corrected' if done.changed else 'had these values already'}, and is {done.status}"
+    if done.status != "queued":
+        text += f": `supervisor jobs retry {job_id}` puts it back"
+    output.console().print(text, style="green" if done.changed else "yellow")
+    if not done.checked:
+        say("its arguments were not checked: set SUPERVISOR_HANDLERS, so that its handler can be imported here")

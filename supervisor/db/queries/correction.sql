@@ -1,0 +1,20 @@
+-- job_to_correct: lock a job that can be corrected, and read it. See functions/083_correct.sql.
+--
+-- Returns  its kind, its payload, and the arguments that its handler's keys and tags name.
+select j.kind, j.payload::text, coalesce(j.declared -> 'arguments', '{}')::text from {schema}.job_to_correct(%(id)s::bigint) j
+
+
+-- correct_job: a command of an operator. See functions/083_correct.sql.
+--
+-- Params   remove: a JSON array.
+select * from {schema}.correct_job(
+    %(id)s::bigint, %(arguments)s::jsonb, array(select jsonb_array_elements_text(%(remove)s::jsonb)), %(queue)s::text,
+    %(priority)s::integer, %(retry)s::boolean, %(by)s::text)
+
+
+-- store_correction: the same for a job whose payload the caller has encrypted anew.
+--
+-- Params   changed: a JSON array.
+select * from {schema}.store_correction(
+    %(id)s::bigint, %(payload)s::jsonb, array(select jsonb_array_elements_text(%(changed)s::jsonb)), %(before)s::jsonb,
+    %(after)s::jsonb, %(queue)s::text, %(priority)s::integer, %(retry)s::boolean, %(by)s::text)

@@ -1,0 +1,40 @@
+"""The embedded PostgreSQL as the database of a project that would otherwise develop on SQLite.
+
+Always true: this module imports nothing of Django, because settings.py calls it.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import parse_qsl, urlsplit
+
+from supervisor.db.embedded.project_databases import root_of
+from supervisor.db.embedded.server import EmbeddedPostgres
+
+_SERVER: Final = EmbeddedPostgres(quiet=True)
+
+
+def embedded_database(project: str | Path) -> dict[str, Any]:
+    """Start the embedded PostgreSQL, or join it, and return an entry for DATABASES. It is for development.
+
+    The server stops when the last process that uses it ends, and keeps its data. Its only extension is `vector`.
+
+    Args:
+        project: The project's directory, such as BASE_DIR. Each project has its own database.
+
+    Raises:
+        SettingsInvalid: The extra `embedded` is not installed.
+    """
+    with redirect_stdout(sys.stderr):  # no log line may get into the output of dumpdata
+        address = urlsplit(_SERVER.start(project=root_of(Path(project).resolve())))
+    given = dict(parse_qsl(address.query))
+    return {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": address.path.lstrip("/"),
+        "USER": address.username,
+        "HOST": given["host"],
+        "PORT": given["port"],
+    }

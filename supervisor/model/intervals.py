@@ -1,0 +1,40 @@
+"""The lengths of time of a schedule: its interval, which is stored as a text such as "every 90m", and its jitter.
+
+Elsewhere: the same rules in SQL (timing_of in functions/084_timing.sql); ticks (timetable.py).
+"""
+
+import re
+from typing import Final
+
+from supervisor.errors import InvalidJob, InvalidSchedule
+from supervisor.model.job_options import check_seconds
+
+_MOST_S: Final = 366 * 86_400.0
+_UNITS: Final = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
+_STORED: Final = re.compile(r"every ([1-9][0-9]{0,7})([dhms])")
+
+
+def interval_text(every: object) -> str:
+    """Return the text that is stored for the interval *every*. Raises InvalidSchedule."""
+    seconds = _seconds("every", every, zero=False)
+    if seconds % 1:
+        raise InvalidSchedule("every", "must be whole seconds, from 1 second to 366 days")
+    return next(f"every {int(seconds) // size}{unit}" for unit, size in _UNITS.items() if seconds % size == 0)
+
+
+def interval_of(text: object) -> int | None:
+    """Return the seconds that `interval_text` has written; None for anything else, such as a cron expression."""
+    found = _STORED.fullmatch(text) if isinstance(text, str) else None
+    return None if found is None else int(found[1]) * _UNITS[found[2]]
+
+
+def check_jitter(jitter: object) -> float:
+    """Return *jitter* in seconds; 0 for None. Raises InvalidSchedule."""
+    return 0.0 if jitter is None else _seconds("jitter", jitter, zero=True)
+
+
+def _seconds(field: str, value: object, *, zero: bool) -> float:
+    try:
+        return check_seconds(field, value, _MOST_S, zero=zero)
+    except InvalidJob as error:
+        raise InvalidSchedule(error.field, error.reason) from None

@@ -1,0 +1,17 @@
+"""How a job carries its own `progress_timeout` to a worker: as a header, so that other jobs pay nothing for it.
+
+Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/time_limits.py).
+"""
+
+import json
+from typing import Final
+
+from supervisor.model.options import MAX_TIMEOUT_S
+
+PROGRESS_HEADER: Final = "supervisor-progress-timeout"
+
+
+def progress_timeout_of(headers: str, of_handler: float | None) -> float | None:
+    """The limit of the job with these *headers* (JSON text), in seconds: its own, or else that of its handler."""
+    own = json.loads(headers).get(PROGRESS_HEADER) if PROGRESS_HEADER in headers else None
+    return own if isinstance(own, int | float) and 0 < own <= MAX_TIMEOUT_S else of_handler

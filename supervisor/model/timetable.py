@@ -1,0 +1,265 @@
+"""When a cron entry is due: expressions, time zones and clock changes.
+
+    Timetable("30 2 * * *", "Europe/Paris").after(moment) --> the next tick, a moment in UTC
+    Timetable(...).due(first, now, most)                  --> the ticks to fire now, and the next one
+
+    five fields   minute hour day-of-month month day-of-week
+    six fields    a second before them
+    also          names (MON, JAN), ranges, lists, */15, L and LW (last day, last weekday), 1#2, 5L
+    in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (cron.py)
+
+An entry for only some hours (`30 2 * * *`) follows the local clock: each of its times comes once a day. In spring, some
+local times do not exist. Such a tick comes at the clock change itself (02:30 in Paris: at 03:00), and several of them
+become one. In autumn, some local times come twice. Then the tick is at the first of them.
+
+An entry for every hour (`*/15 * * * *`) follows elapsed time. It skips local times that do not exist, and fires again
+in the hour that is repeated.
+
+An interval ("every 90m") has its ticks at its multiples since 1970 in UTC. No restart or clock change moves them.
+
+Always true: ticks are whole seconds in UTC. They do not depend on where a search starts: for any moment between two
+ticks, `after` returns the later one. A search is bounded, however long ago the last one was.
+
+Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); entries of handlers (cron.py); who fires them
+(parent/maintenance/cron.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta, tzinfo
+from itertools import islice
+from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
+
+from cronsim import CronSim, CronSimError
+
+from supervisor.errors import InvalidSchedule
+from supervisor.model.intervals import interval_of
+
+MAX_EXPRESSION_BYTES: Final = 200
+SKIP_AFTER_S: Final = 60.0
+"""With missed="skip", a tick is not fired if it is later than this."""
+
+FORM: Final = "minute hour day month weekday, optionally a second before them"
+_HOURS: Final = 24
+_MOST_COUNTED: Final = 10_000
+_EPOCH: Final = datetime(2001, 1, 1)  # noqa: DTZ001 - only for parsing
+_ORIGIN: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_FIELDS: Final = (("second", 60), ("minute", 60), ("hour", 24), ("day-of-month", 31), ("month", 12), ("day-of-week", 7))
+_SECOND: Final = timedelta(seconds=1)
+_DAY: Final = timedelta(days=1)
+
+
+class Due(NamedTuple):
+    """Which ticks of an entry are due.
+
+    Attributes:
+        fire: The ticks to fire, oldest first.
+        skipped: How many ticks were due and are not fired. If `exact` is false, there may be more.
+        next: The first tick that is not due yet; None if there is none within fifty years.
+        exact: Whether all missed ticks were counted.
+    """
+
+    fire: tuple[datetime, ...]
+    skipped: int
+    next: datetime | None
+    exact: bool = True
+
+
+class Timetable:
+    """The ticks of one expression or interval in one time zone.
+
+    Raises:
+        InvalidSchedule: with `cron` or `tz` as the field.
+    """
+
+    def __init__(self, expression: str, zone: str = "UTC") -> None:
+        self._every_s = interval_of(expression)
+        self.expression = expression if self._every_s else _checked(expression)
+        self._zone: tzinfo = check_zone(zone)
+        if self._every_s:
+            return
+        self._six = self.expression if len(self.expression.split()) == 6 else f"0 {self.expression}"
+        try:
+            parsed = CronSim(self._six, _EPOCH)
+            self._by_wall = len(parsed.hours) < _HOURS
+            next(parsed)
+        except (CronSimError, ValueError, AssertionError, RecursionError) as error:
+            problem = str(error).lower() or "cannot be read"
+            raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({FORM})") from None
+        except StopIteration:
+            raise InvalidSchedule("cron", "is never due: no such day within fifty years") from None
+
+    def after(self, moment: datetime) -> datetime | None:
+        """The first tick later than *moment* (aware), in UTC; None if there is none within fifty years."""
+        return next(self.ticks(moment), None)
+
+    def upcoming(self, moment: datetime, count: int) -> list[datetime]:
+        """The next *count* ticks later than *moment*."""
+        return list(islice(self.ticks(moment), count))
+
+    def ticks(self, moment: datetime) -> Iterator[datetime]:
+        """Every tick later than *moment*, in UTC, in order."""
+        try:
+            if self._every_s:
+                yield from _multiples(timedelta(seconds=self._every_s), moment)
+            else:
+                yield from (self._by_the_wall if self._by_wall else self._by_elapsed_time)(moment.astimezone(UTC))
+        except OverflowError:
+            return  # after the year 9999
+
+    def _by_the_wall(self, last: datetime) -> Iterator[datetime]:
+        for wall in CronSim(self._six, _plain(last.astimezone(self._zone))):
+            tick = self._moment(wall)
+            if tick > last:
+                last = tick
+                yield tick
+
+    def _by_elapsed_time(self, last: datetime) -> Iterator[datetime]:
+        """Yield ticks by elapsed time.
+
+        Between two clock changes, local times differ from UTC by a fixed offset. So this goes from one change to the
+        next.
+        """
+        offset: timedelta | None = self._offset(last)
+        while offset is not None:
+            here, offset = offset, None
+            for wall in CronSim(self._six, _plain(last + here)):
+                tick = wall.replace(tzinfo=UTC) - here
+                if tick - last > 2 * _DAY:
+                    # The offset may have changed twice in so long a gap. No tick is in it: go on a day before its end.
+                    last = tick - _DAY
+                    offset = self._offset(last)
+                    break
+                if self._offset(tick) != here:
+                    change = self._change(last, tick)
+                    last, offset = change - _SECOND, self._offset(change)
+                    break
+                last = tick
+                yield tick
+
+    def due(self, first: datetime, now: datetime, most: int) -> Due:
+        """Return which ticks from *first*, which is a tick itself, to *now* must be fired: the newest *most* of them.
+
+        Args:
+            most: With 0, a tick is fired only if it is at most SKIP_AFTER_S late.
+        """
+        if first > now:
+            return Due((), 0, first)
+        keep = max(1, most)
+        newest: list[datetime] = []
+        count, following, exact = 0, None, True
+        for tick in self.ticks(first - _SECOND):
+            if tick > now:
+                following = tick
+                break
+            count += 1
+            newest.append(tick)
+            if count == _MOST_COUNTED:
+                exact = False
+                break
+            if len(newest) > 2 * keep:
+                del newest[:-keep]
+        if not exact:
+            newest, following = self._newest(now, keep)
+        newest = newest[-keep:]
+        if most == 0:
+            newest = [tick for tick in newest if (now - tick).total_seconds() <= SKIP_AFTER_S]
+        return Due(tuple(newest), count - len(newest), following, exact)
+
+    def _newest(self, now: datetime, keep: int) -> tuple[list[datetime], datetime | None]:
+        """Return the newest *keep* ticks until *now*, and the one after. There must be many more than *keep*."""
+        back = timedelta(seconds=keep)
+        while True:
+            found: list[datetime] = []
+            for tick in self.ticks(now - back):
+                if tick > now:
+                    if len(found) >= keep:
+                        return found[-keep:], tick
+                    break
+                found.append(tick)
+            back *= 2
+
+    def _moment(self, wall: datetime) -> datetime:
+        """Return when the local clock first shows *wall*, or would have shown it."""
+        first = wall.replace(tzinfo=self._zone, fold=0)
+        moment = first.astimezone(UTC)
+        if moment.astimezone(self._zone).replace(tzinfo=None) == wall:
+            return moment
+        # This local time does not exist. With fold=1 the later offset applies, which gives a moment before the change.
+        return self._change(wall.replace(tzinfo=self._zone, fold=1).astimezone(UTC), moment)
+
+    def _change(self, early: datetime, late: datetime) -> datetime:
+        """Return the first second whose offset differs from that of *early*. At *late* it must differ already."""
+        early, before = early.replace(microsecond=0), self._offset(early)
+        while late - early > _SECOND:
+            middle = early + (late - early) // (2 * _SECOND) * _SECOND
+            if self._offset(middle) == before:
+                early = middle
+            else:
+                late = middle
+        return late
+
+    def _offset(self, moment: datetime) -> timedelta:
+        return moment.astimezone(self._zone).utcoffset() or timedelta()
+
+
+def misleading_step(expression: str) -> str | None:
+    """Describe a step of the valid *expression* that does not do what it says; None if there is none."""
+    fields = expression.upper().split()
+    for field, (name, size) in zip(fields, _FIELDS[-len(fields) :], strict=True):
+        for term in field.split(","):
+            values, *steps = term.split("/")
+            first, _, last = values.partition("-")
+            if len(steps) > 1:
+                why = "a range can have only one step"
+            elif steps and (first in ("L", "LW") or first == last):
+                why = "a step needs a range of several values"
+            elif steps and steps[0].isdecimal() and int(steps[0]) > size:
+                why = f"that field begins anew after {size} values: for a longer interval, use every"
+            else:
+                continue
+            return f"has {term} as its {name}, but {why}"
+    return None
+
+
+def _multiples(interval: timedelta, moment: datetime) -> Iterator[datetime]:
+    tick = _ORIGIN + (moment - _ORIGIN) // interval * interval
+    while True:
+        tick += interval
+        yield tick
+
+
+def _plain(moment: datetime) -> datetime:
+    return moment.replace(tzinfo=None, fold=0)
+
+
+def check_zone(zone: object) -> tzinfo:
+    """The time zone named *zone*.
+
+    Raises:
+        InvalidSchedule: it is unknown here; the field is `tz`.
+    """
+    if not isinstance(zone, str):
+        raise InvalidSchedule("tz", f"must be the name of a time zone, not {type(zone).__name__}")
+    if zone == "UTC":
+        return UTC
+    try:
+        if zone != "localtime":  # this is another zone on each machine
+            return ZoneInfo(zone)
+    except (KeyError, ValueError, OSError):
+        pass
+    raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
+
+
+def _checked(expression: object) -> str:
+    if not isinstance(expression, str):
+        raise InvalidSchedule("cron", f"must be a cron expression, not {type(expression).__name__}")
+    if len(expression.encode("utf-8", "replace")) > MAX_EXPRESSION_BYTES:
+        raise InvalidSchedule("cron", f"must be at most {MAX_EXPRESSION_BYTES} bytes long")
+    fields = expression.split()
+    if len(fields) not in (5, 6):
+        hint = "; a command does not belong here: the handler is what runs" if len(fields) > 6 else ""
+        raise InvalidSchedule("cron", f"has {len(fields)} fields, must have 5 or 6: {FORM}{hint}")
+    return " ".join(fields).upper()
