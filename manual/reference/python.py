@@ -40,7 +40,7 @@ _TYPES: Final = {
     "control.selection": "JobFilter",
     "model.bound_handler": "BoundHandler",
     "model.forecast": "Range",
-    "model.job": "JobTransaction StepTransaction",
+    "model.run_services": "JobTransaction StepTransaction",
     "model.options": "DeclaredOptions EnqueueOptions JobOptions",
     "model.stacks": "Stack StackFrame",
     "model.streams": "StreamWriter",

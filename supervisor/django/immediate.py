@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
-from supervisor.model.job import Job, Lend
+from supervisor.model.job import Job
+from supervisor.model.run_services import Lend
 
 
 def job_of(kind: str, queue: str) -> Job:

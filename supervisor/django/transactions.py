@@ -25,7 +25,8 @@ from supervisor.adapters.exactly_once import is_tolerated, may_end_early
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.one_database import open_block, written_elsewhere
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import InStep, Job
+from supervisor.model.job import Job
+from supervisor.model.run_services import InStep
 from supervisor.patches.sql_text import ends_transaction, text_of, writes
 
 

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from supervisor.durable.sites import StepCalls
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.model.job import Lend
     from supervisor.model.new_job import NewJob
     from supervisor.model.outcome import Outcome
+    from supervisor.model.run_services import Lend
 
 T = TypeVar("T")
 

@@ -35,8 +35,9 @@ from pydantic import BaseModel, RootModel
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
 from supervisor.model.annotations import inspected
 from supervisor.model.hooks import StartHook, provided_to
-from supervisor.model.job import Job, JobTransaction
+from supervisor.model.job import Job
 from supervisor.model.payload import JsonText
+from supervisor.model.run_services import JobTransaction
 from supervisor.model.signature import Signature, annotations_of, read
 from supervisor.runtime import encryption
 

@@ -42,7 +42,7 @@ from supervisor.model.batch import Batch
 from supervisor.model.bound_handler import BoundHandler, install_enqueuer
 from supervisor.model.cron import Cron
 from supervisor.model.declared_handler import Handler
-from supervisor.model.job import Job, JobTransaction, RunServices
+from supervisor.model.job import Job
 from supervisor.model.options import (
     DECLARED,
     DEFAULT_MAX_ATTEMPTS,
@@ -54,6 +54,7 @@ from supervisor.model.options import (
 from supervisor.model.replay import Replay
 from supervisor.model.retry_on import RetryOn
 from supervisor.model.return_values import DEFAULT_MAX_BYTES
+from supervisor.model.run_services import JobTransaction, RunServices
 
 __all__ = ["BoundHandler", "Handler", "Job", "JobTransaction", "RunServices", "handler", "install_enqueuer", "registry"]
 

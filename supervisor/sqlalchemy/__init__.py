@@ -32,7 +32,8 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
 
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import InStep, Job
+from supervisor.model.job import Job
+from supervisor.model.run_services import InStep
 from supervisor.patches import sqlalchemy_session
 from supervisor.sqlalchemy.binding import Binding
 from supervisor.sqlalchemy.commits import Commits

@@ -17,7 +17,7 @@ from supervisor.durable.host import Store
 from supervisor.durable.inferred.root import InferredRoot
 from supervisor.durable.root import Root
 from supervisor.model.handler import Handler
-from supervisor.model.job import JobTransaction, Lend
+from supervisor.model.run_services import JobTransaction, Lend
 from supervisor.patches import sync_to_async
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks

@@ -31,7 +31,7 @@ from supervisor.db.queries.last_statement import LastStatement, commits_too, sen
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import LeaseLost
-from supervisor.model.job import Lend
+from supervisor.model.run_services import Lend
 from supervisor.worker.run import Run
 
 if TYPE_CHECKING:

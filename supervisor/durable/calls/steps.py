@@ -47,7 +47,7 @@ from supervisor.model.steps import (
 
 if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
-    from supervisor.model.job import StepTransaction
+    from supervisor.model.run_services import StepTransaction
 
 _LOOK_S: Final = 0.002
 

@@ -25,8 +25,8 @@ from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.queries.steps import StepNote, StoredStep
 from supervisor.durable.calls.stream import trying
 from supervisor.errors import LeaseLost
-from supervisor.model.job import InStep, Lend
 from supervisor.model.outcome import Outcome
+from supervisor.model.run_services import InStep, Lend
 from supervisor.model.steps import Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 

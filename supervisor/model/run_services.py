@@ -1,0 +1,172 @@
+"""What stands behind a `Job`: the services of its run, its steps and its transactions.
+
+Elsewhere: what handlers see of them (job.py); those of a worker (worker/job_services.py, durable/calls/steps.py).
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from datetime import datetime
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias
+
+from supervisor.model.steps import Series
+from supervisor.model.streams import StreamWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from uuid import UUID
+
+    from supervisor.model.backoff import Backoff, BackoffFunction
+    from supervisor.model.branches import JobBranch, TimeLimit
+    from supervisor.model.connections import AsyncConn, SyncConn
+    from supervisor.model.ended import EndedStep
+    from supervisor.model.items import Item
+    from supervisor.model.job_options import Seconds
+    from supervisor.model.new_job import NewJob
+
+
+class JobTransaction(Protocol):
+    """A database transaction that finishes the job with the handler's own writes.
+
+    Leaving it normally commits both; an exception rolls back both.
+    """
+
+    def __enter__(self) -> SyncConn: ...
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /
+    ) -> bool | None: ...
+    async def __aenter__(self) -> AsyncConn: ...
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /
+    ) -> bool | None: ...
+
+
+class StepTransaction(JobTransaction, Protocol):
+    """A database transaction that commits the handler's own writes together with a step.
+
+    Attributes:
+        value: A value with a JSON form, which is stored with the step. Set it in the block. After the block it has the
+            stored value, also in later runs.
+    """
+
+    value: Any
+
+
+class InStep(ABC):
+    """A `JobTransaction` in a step. The end of its block does not commit yet."""
+
+    @abstractmethod
+    def after_commit(self, call: Callable[[], Any]) -> Any:
+        """Call *call* once the writes of the block are committed."""
+
+    @abstractmethod
+    def has_committed(self) -> None:
+        """The library that has lent the connection has committed it."""
+
+
+class Steps(Protocol):
+    """What the worker does for the steps of a run. The methods of `Job` with the same names describe them."""
+
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        find: Callable[..., Any] | None,
+        attempts: int,
+        backoff: Backoff | BackoffFunction | None,
+        find_after: Seconds,
+        timeout: Seconds | None,
+        item: Item | None,
+        *,
+        kind: str = "step",
+    ) -> Any: ...
+    def renamed(self, name: str, formerly: str | Sequence[str]) -> None: ...
+    def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
+    def transaction(self, name: str, timeout: Seconds | None, item: Item | None) -> StepTransaction: ...
+    def sleep(self, name: str, duration: Seconds, item: Item | None) -> Any: ...
+    def sleep_until(self, name: str, when: datetime, item: Item | None) -> Any: ...
+    def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None) -> Any: ...
+    def receive(self, topic: str, timeout: Seconds | None, item: Item | None) -> Any: ...
+    def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None) -> Any: ...
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None) -> Any: ...
+    def restart(self, arguments: Mapping[str, object]) -> NoReturn: ...
+    def key(self, name: str | None, item: Item | None) -> str: ...
+    def now(self, item: Item | None) -> Any: ...
+    def uuid(self, item: Item | None) -> UUID: ...
+    def random(self, item: Item | None) -> float: ...
+    def receive_until(
+        self, topic: str, condition: Callable[[list[Any]], object], timeout: Seconds | None, item: Item | None
+    ) -> Any: ...
+    def stream(self, name: str) -> StreamWriter: ...
+    def series(self, *, for_parent: bool) -> Series: ...
+    def spawn(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
+    ) -> JobBranch: ...
+    def wait_all(self, branches: Iterable[JobBranch], *, return_exceptions: bool) -> Any: ...
+    def wait_first(self, branches: Iterable[JobBranch]) -> Any: ...
+    def timeout(self, duration: Seconds, item: Item | None) -> TimeLimit: ...
+    def version(self) -> int: ...
+
+
+Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
+"""Begins a transaction of a library, and yields the psycopg connection that it is on. The end of the block commits."""
+
+
+class RunServices(Protocol):
+    """What the worker does for a running job. Called from handler threads too."""
+
+    def cancelled(self) -> bool:
+        """Whether the run must stop: timeout, lost lease, operator, or drain deadline."""
+        ...
+
+    @property
+    def rehearsal(self) -> bool:
+        """Whether the run is a rehearsal."""
+        ...
+
+    @property
+    def in_test(self) -> bool:
+        """Whether no worker runs the handler, so the job's transactions are savepoints on the caller's connection."""
+        ...
+
+    @property
+    def stands_in(self) -> bool:
+        """Whether that connection stands in for the application's own, as in a test or a rehearsal."""
+        ...
+
+    @property
+    def undone(self) -> bool:
+        """Whether the run's transactions will be rolled back in any case, as in a rehearsal."""
+        ...
+
+    def transaction(self, lend: Lend | None = None) -> JobTransaction:
+        """Return a new transaction that finishes the job. The handler uses `with` or `async with`.
+
+        It is on a connection of the worker, or on that of *lend*.
+        """
+        ...
+
+    def transaction_of_all(self) -> JobTransaction:
+        """Return a new transaction that finishes all jobs of the same call."""
+        ...
+
+    def progress(self, share: float, note: str | None) -> None:
+        """Keep the progress, which is stored soon. Never waits."""
+        ...
+
+    def set_result(self, value: object) -> None:
+        """Keep *value* as the run's result."""
+        ...
+
+    def spent(self, cost: int) -> None:
+        """Keep *cost* as what the run has cost."""
+        ...
+
+    @property
+    def steps(self) -> Steps:
+        """The steps of the run."""
+        ...
