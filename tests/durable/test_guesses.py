@@ -10,6 +10,7 @@ import pytest
 
 from supervisor import Cancel, Ended, Job, handler, middleware
 from supervisor.durable.inferred.branch_tasks import watch_tasks
+from supervisor.model.handler import registry
 from supervisor.model.hooks import hooks
 from tests.db.shared import shares_db
 from tests.durable.programs.world import Hidden
@@ -168,3 +169,16 @@ def test_a_limit_of_the_job_hits_the_same_call_however_long_a_thread_takes(stage
         await job.sleep("rest", DAY)
 
     assert stage.play(order).done() == ["tidy", "ship"]
+
+
+def test_a_new_version_keeps_the_time_limit_that_has_fired(stage):
+    async def order(job: Job):
+        await job.step("charge", stage.do, "charge")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(turned(job, 0.02, 0.01)):  # what is left until a deadline
+                await asyncio.Event().wait()
+        await job.step("ship", stage.do, "ship")
+        await job.wait_for("go")
+
+    registry()[stage.start(order).ran[0].kind].version = 2
+    assert stage.signal("go").done() == ["charge", "ship"]

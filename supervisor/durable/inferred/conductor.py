@@ -139,7 +139,7 @@ class InferredConductor(Conductor):
         """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
         call: Call | None = first
         while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
-            if isinstance(call, Timer):
+            if isinstance(call, Timer) and self.begun_by is None:  # a new version keeps the way of old jobs
                 self.journal.check_timer(call, self.pending.dropped)
             await self.hand(call)
             call = self.journal.next_due()
