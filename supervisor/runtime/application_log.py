@@ -7,6 +7,7 @@ Always true: only the last step is replaced, the writing to stdout or stderr. Th
 """
 
 import contextlib
+import copy
 import io
 import json
 import logging
@@ -105,7 +106,13 @@ class _Records(logging.Handler):
             return {}
         if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
             return _fields_in(_written_by(terminal, record))
-        for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record))]:
+        if behind := [] if terminal else _behind_queues(record):  # their filters see only a copy, in another thread
+            record = copy.copy(record)
+            record.msg, record.args = record.getMessage(), None
+            for one in behind:
+                answer: object = one.filter(record)
+                record = answer if isinstance(answer, logging.LogRecord) else record
+        for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record)), *behind]:
             if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # not only a layout
                 return _fields_in(handler.format(record))
         fields: dict[str, Any] = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
@@ -154,6 +161,11 @@ def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:
     while logger is not None:
         yield from logger.handlers
         logger = logger.parent
+
+
+def _behind_queues(record: logging.LogRecord) -> list[logging.Handler]:
+    listeners = (getattr(handler, "listener", None) for handler in _handlers_of(record))
+    return [handler for listener in listeners for handler in getattr(listener, "handlers", ())]
 
 
 def _has_output(handler: logging.Handler) -> bool:

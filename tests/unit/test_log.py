@@ -443,6 +443,20 @@ def test_what_a_handler_of_the_application_hides_stays_hidden(pipe, tmp_path, mo
     assert [record["event"] for record in pipe.records()] == ["pin [gone]"]
 
 
+@pytest.mark.parametrize("way", ["filter", "formatter"])
+def test_what_is_hidden_behind_a_queue_stays_hidden(pipe, way):
+    front, own = logging.handlers.QueueHandler(queue.Queue()), logging.StreamHandler()
+    front.listener = logging.handlers.QueueListener(front.queue, own)
+    if way == "filter":
+        own.addFilter(lambda record: vars(record).update(msg=record.msg.replace("hush", "[gone]")) or True)
+    else:
+        own.setFormatter(HidingFormatter())
+    logging.getLogger().handlers[:] = [front]
+    log.configure("json", stream=pipe.stream)
+    logging.getLogger("cards").warning("pin %s", "hush")
+    assert [record["event"] for record in pipe.records()] == ["pin [gone]"]
+
+
 def test_a_class_of_handler_hides_in_tracebacks_too(pipe):
     logging.getLogger().handlers[:] = [HidingHandler()]
     log.configure("json", stream=pipe.stream)
