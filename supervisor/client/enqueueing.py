@@ -35,7 +35,7 @@ from supervisor.client.tracing import Sending, sending
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
-from supervisor.model.handler import BoundHandler, Handler, install_enqueuer
+from supervisor.model.bound_handler import BoundHandler, install_enqueuer
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
 from supervisor.model.new_job import (
     NewJob,
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.db.queries.enqueue import Bulk, EnqueueAnswer
     from supervisor.model.connections import AsyncUserConn, UserConn
+    from supervisor.model.handler import Handler
     from supervisor.model.payload import JsonText
 
 __all__ = [
@@ -109,7 +110,7 @@ def enqueue(
 
     If *kind* is a name, the database fills the braces in keys. If it cannot, its error aborts the transaction.
     """
-    if isinstance(kind, Handler):
+    if isinstance(kind, BoundHandler):
         job = kind.at(**options).from_payload({} if payload is None else payload)
     else:
         job = NewJob(kind, payload, **job_options(options))

@@ -9,8 +9,9 @@ Why: The package that is installed last overwrites `supervisor/__init__.py`, and
 
 Without it: The `.pth` file adds nothing. Beside supervisord, import from `pg_supervisor`, which has no switch.
 
-Always true: beside supervisord, our public names are loaded when the first one is used. So its programs import none of
-our dependencies, and a broken one cannot stop them. This module imports only the standard library.
+Always true: our public names are loaded when they are used, so a process that only adds jobs starts quickly. Beside
+supervisord nothing is loaded before: its programs import none of our dependencies, and a broken one cannot stop them.
+This module imports only the standard library.
 
 Elsewhere: the second name, and the hook with the switch (pg_supervisor/); the names (public.py).
 """
@@ -23,6 +24,12 @@ from types import ModuleType
 
 from supervisor.runtime.pid1 import obey_early
 
+_OF_PRODUCERS = {
+    **dict.fromkeys(("enqueue", "enqueue_many", "Enqueued", "NewJob"), "supervisor.client.enqueueing"),
+    **dict.fromkeys(("handler", "Handler", "Job"), "supervisor.handler"),
+}
+"""The names that load only their own module. Any other one loads all."""
+
 
 class _Unloaded(ModuleType):
     """The package until its public names are loaded."""
@@ -33,6 +40,8 @@ class _Unloaded(ModuleType):
         # `from supervisor import xmlrpc` asks here before it imports that module of supervisord.
         if name != "handler" and PathFinder.find_spec(f"{self.__name__}.{name}", self.__path__):
             return import_module(f"{self.__name__}.{name}")
+        if name in _OF_PRODUCERS:
+            return vars(self).setdefault(name, getattr(_import(_OF_PRODUCERS[name]), name))
         _load(self)
         return getattr(self, name)
 
@@ -56,7 +65,7 @@ def complete(package: ModuleType) -> None:
     package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *theirs[:1]]))
     package.__class__ = _Unloaded
     if not theirs:
-        _load(package)
+        _import("supervisor.client")
     elif package.__spec__ is not None:  # supervisord finds its data files through this loader; we do not
         package.__spec__.loader = SourceFileLoader(package.__name__, os.path.join(theirs[0], "__init__.py"))
 
@@ -67,9 +76,15 @@ def is_complete(package: ModuleType) -> bool:
 
 
 def _load(package: ModuleType) -> None:
+    public = _import("supervisor.public")
+    for name in (*public.__all__, "__all__"):
+        vars(package).setdefault(name, getattr(public, name))  # a test may have put a mock there
+    package.__class__ = ModuleType
+
+
+def _import(module: str) -> ModuleType:
     try:
-        public = import_module("supervisor.public")
+        import_module("supervisor.client.results")  # the client gives handlers `.enqueue`, and its answers `.result`
+        return import_module(module)
     except AttributeError as error:  # `from supervisor import Job` would report only that the name is missing
         raise ImportError(f"pg-supervisor cannot be imported: {error}") from error
-    vars(package).update({name: getattr(public, name) for name in (*public.__all__, "__all__")})
-    package.__class__ = ModuleType

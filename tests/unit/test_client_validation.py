@@ -195,3 +195,19 @@ def test_importing_the_package_loads_nothing_of_the_service() -> None:
     code = f"import sys, supervisor; print([m for m in {LIGHT!r} if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
+
+
+def test_a_producer_loads_only_what_it_uses_and_keeps_its_mocks():
+    code = """if True:
+        import sys, supervisor
+        from unittest import mock
+
+        real = supervisor.enqueue
+        assert not {"pydantic", "supervisor.control"} & set(sys.modules)
+        with mock.patch("supervisor.enqueue") as mocked, mock.patch("supervisor.handler") as other:
+            assert "supervisor.control" not in sys.modules
+            from supervisor import *
+            assert (enqueue, handler) == (mocked, other)
+        assert supervisor.enqueue is real and callable(supervisor.handler)
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)

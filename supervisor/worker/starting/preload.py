@@ -33,6 +33,7 @@ import traceback
 from pathlib import Path
 
 import pg_supervisor  # noqa: F401  (handlers need the public names, whatever supervisord has overwritten)
+import supervisor.public
 import supervisor.worker.starting.boot  # noqa: F401  (the point of preloading)
 from supervisor import compatibility, metrics
 from supervisor.db import statements
