@@ -82,13 +82,16 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = ()) -> list[Ha
     *exit_functions* are the places that have called `atexit.register`. Libraries flush their buffers there, which is
     right in each worker. The application may remove what its import has made, while other workers still use it.
     """
-    deadline = time.monotonic() + SETTLE_S
+    deadline, is_last = time.monotonic() + SETTLE_S, False
     while True:
         found = [*_open_files(before), *_threads(before), *_child_processes(before)]
-        if not found or time.monotonic() > deadline:
+        if not found or is_last or time.monotonic() > deadline:
             break
+        # Only a thread or a process can still be closing something.
+        is_last = set(this_process.threads()) <= before.tasks and all(one.pid is None for one in found)
         gc.collect()  # this closes objects that are no longer referenced
-        time.sleep(0.05)
+        if not is_last:
+            time.sleep(0.05)
     own = [f"{place}: function for atexit" for place in exit_functions if not _LIBRARIES.search(place)]
     if breaks_fork_server():
         own.append("sockets that do not block (gevent, or a default timeout)")
