@@ -4,6 +4,8 @@ import json
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.notifications import Notifications
@@ -16,6 +18,7 @@ class Heard:
 
     def __init__(self) -> None:
         self.calls: list[tuple[Any, ...]] = []
+        self.now, self.counted = NOW, []
         quiet = lambda: None  # noqa: E731
         self.notifications = Notifications(
             kinds=cast("Any", SimpleNamespace(foreign=("theirs",), ask=self._note("kinds"))),
@@ -25,7 +28,8 @@ class Heard:
             poller=cast("Any", SimpleNamespace(look_now=self._note("poll"))),
             suspects=cast("Any", SimpleNamespace(due=self._note("suspects"))),
             cancellations=cast("Any", SimpleNamespace(heard=self._note("cancel"))),
-            throttle=cast("Any", SimpleNamespace(heard=quiet)),
+            throttle=cast("Any", SimpleNamespace(heard=lambda: self.counted.append(self.now))),
+            clock=cast("Any", SimpleNamespace(now=lambda: self.now, error_s=0.0)),
             idle=cast("Any", SimpleNamespace(work=quiet)),
             heartbeat=cast("Any", SimpleNamespace(beat_now=self._note("slots"))),
         )
@@ -49,6 +53,17 @@ def test_a_job_wakes_a_worker_once_its_lane_is_known() -> None:
 def test_of_more_priorities_than_a_notification_holds_the_known_lanes_are_looked_at() -> None:
     told = Heard().of(queue="q", priorities=[], at=NOW)
     assert told == [("lanes", []), ("poll",), ("job", "q", [Lane("q", 3)], NOW, None)]
+
+
+@pytest.mark.parametrize(
+    ("added_before_s", "counted"), [(0.001, 0), (0.02, 299), (-60, 300)], ids=["one by one", "overlapping", "for later"]
+)
+def test_only_jobs_that_may_have_waited_for_each_other_count_as_a_flood(added_before_s, counted):
+    heard = Heard()
+    for _ in range(300):
+        heard.now += 0.003
+        heard.of(queue="q", priorities=[0], at=heard.now - added_before_s)
+    assert len(heard.counted) == counted
 
 
 def test_a_suspect_that_is_due_gets_its_turn() -> None:

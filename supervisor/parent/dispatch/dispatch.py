@@ -11,7 +11,9 @@
 Elsewhere: the workers (parent/workers); how lost jobs are found again (parent/maintenance/sweeper.py).
 """
 
+import time
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.queues import QueueSettings
@@ -36,6 +38,8 @@ from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.wire.messages import Foreign, HandBack, Hungry, NeedStates, Ready, Wake
 
+_GATES_IN_FLOOD_S: Final = 0.05
+
 
 class Dispatch:
     """Decides for one service when its workers look for jobs."""
@@ -46,6 +50,7 @@ class Dispatch:
         self._workers = workers
         self._parts = Parts()
         self._needs: dict[str, int | None] = {}
+        self._gates_seen_at = 0.0
         self.on_limited: Callbacks[[]] = Callbacks()
         """Called when a queue has a new limit: the next tick must count the jobs that run."""
         self.waker = Waker(workers=self._claimants, clock=common.clock)
@@ -71,7 +76,7 @@ class Dispatch:
             own_marks=self._own_marks,
         )
         flood_changed: Callbacks[[]] = Callbacks()
-        self._throttle = NotifyThrottle(look=lambda: self.waker.wake(Wake(), "flood"), on_change=flood_changed)
+        self._throttle = NotifyThrottle(look=self._look_in_flood, on_change=flood_changed)
         self.heartbeat = Heartbeat(
             links,
             settings,
@@ -97,6 +102,7 @@ class Dispatch:
             suspects=workers.suspects,
             cancellations=self._cancellations,
             throttle=self._throttle,
+            clock=common.clock,
             idle=common.idle,
             heartbeat=self.heartbeat,
         )
@@ -187,6 +193,13 @@ class Dispatch:
         self.lanes.refresh(self._own_marks.for_workers())
         for worker in self._workers.fleet.ready():
             self._let_claim(worker)
+
+    def _look_in_flood(self) -> None:
+        """Look for what notifications would have told of: jobs, and notes for the gates."""
+        self.waker.wake(Wake(), "flood")
+        if (now := time.monotonic()) - self._gates_seen_at >= _GATES_IN_FLOOD_S:
+            self._gates_seen_at = now
+            self.notifications.on_gates(self._common.clock.now())
 
     def jobs_admitted(self) -> None:
         """Wake a worker for jobs that this supervisor has admitted, unless a notification will. If they waited for a

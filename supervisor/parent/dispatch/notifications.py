@@ -11,6 +11,9 @@
 
 Always true: a notification that cannot be read is counted and ignored, because any client of the database can send one.
 
+The throttle exists because commits that notify wait for each other. A job that was added after the last notification
+had arrived has waited for none, so it does not count there.
+
 Elsewhere: the connection (db/connections/listener.py); who sends them (db/schema/functions/020_wake.sql).
 """
 
@@ -30,6 +33,7 @@ from supervisor.parent.idle import IdleBackoff
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.workers.suspects import SuspectTurns
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.clock import DbClock
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.notify_throttle import NotifyThrottle
 
@@ -50,6 +54,7 @@ class Notifications:
         suspects: SuspectTurns,
         cancellations: Cancellations,
         throttle: NotifyThrottle,
+        clock: DbClock,
         idle: IdleBackoff,
         heartbeat: Heartbeat,
     ) -> None:
@@ -61,6 +66,8 @@ class Notifications:
         self._suspects = suspects
         self._cancellations = cancellations
         self._throttle = throttle
+        self._clock = clock
+        self._heard_at = 0.0
         self._idle = idle
         self._heartbeat = heartbeat
         self._repeats = LogThrottle()
@@ -74,12 +81,16 @@ class Notifications:
     def heard(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
         self._idle.work()
-        self._throttle.heard()
+        before, self._heard_at = self._heard_at, self._clock.now()
+        alone = False
         try:
-            self._act_on(from_json(payload))
+            self._act_on(message := from_json(payload))
+            alone = "at" in message and before < float(message["at"]) <= self._heard_at + self._clock.error_s
         except (ValueError, TypeError, KeyError, RecursionError):
             metrics().errors.labels("notice").inc()
             self._repeats.tell(log.warning, "notice.unreadable", length=len(payload))
+        if not alone:
+            self._throttle.heard()
         metrics().notices.inc()  # last, since a job may be waiting
 
     def _act_on(self, message: dict[str, Any]) -> None:
