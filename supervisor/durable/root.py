@@ -153,13 +153,13 @@ class Root:
                 running[key] = outer
 
     def let_go(self) -> bool:
-        """The run has succeeded, and its middleware has returned. Cut the cycles of references among its objects.
+        """The run has succeeded or waits, and its middleware has returned. Cut the cycles among its objects.
 
         They are then freed at once; the garbage collector needs a tenth of a short job's time for that. Code that has
         kept the `Job` still reaches all of them, and is refused as too late. While a branch lives, nothing is cut,
         and this returns False.
         """
-        if self._tree.others or not (self._steps is None or self._steps.conductor.quiet):
+        if self._tree.others or not (self._steps is None or self._steps.conductor.let_go()):
             return False
         self._tree.root_key = _NOBODY
         return True

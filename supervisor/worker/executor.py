@@ -386,7 +386,10 @@ class Executor:
         # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
         if handler.is_async:
             calling = self._marked_async[run.mark](self, run, handler)
-            run.task = task = self._loop.create_task(calling, context=self._context_of_job())
+            if getattr(self._loop.get_task_factory(), "only_for_branches", False):
+                run.task = task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
+            else:
+                run.task = task = self._loop.create_task(calling, context=self._context_of_job())
             task.add_done_callback(self._on_task_cut, context=self._clean_context)
         else:
             inside = self._context_of_job().run

@@ -69,6 +69,9 @@ def job_of(job: ClaimedJob, deadline: float | None, services: context.RunService
     )
 
 
+_WITHOUT_ERROR = (JobEvent.DONE, JobEvent.WAITING)
+
+
 class Invoker:
     """Calls the handlers of one worker."""
 
@@ -114,7 +117,7 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
-        if run.root is not None and outcome.event == JobEvent.DONE and run.root.let_go():
+        if run.root is not None and outcome.event in _WITHOUT_ERROR and run.root.let_go():
             run.context = run.root = None
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
@@ -137,7 +140,7 @@ class Invoker:
             outcome = in_thread(self.failed(run, error, span, HandlerThread(self._loop, run.wait_for)))
         self.ended(run, outcome)
         span.end(outcome)
-        if run.root is not None and outcome.event == JobEvent.DONE and run.root.let_go():
+        if run.root is not None and outcome.event in _WITHOUT_ERROR and run.root.let_go():
             run.context = run.root = None
         give_back_pooled_connections()
 

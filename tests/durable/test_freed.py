@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from supervisor import Job, handler
+from supervisor import Job, handler, signal
 from supervisor.db.connections.link import Link
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
@@ -38,6 +38,13 @@ async def watched(job: Job) -> None:
     seen.append(weakref.ref(cast(Any, job).services.steps.conductor))
 
 
+@handler("freed.waiting")
+async def waiting(job: Job) -> None:
+    await job.step("charge", charge)
+    seen.append(weakref.ref(cast(Any, job).services.steps.conductor))
+    await job.wait_for("approval")
+
+
 @handler("freed.kept")
 async def kept(job: Job) -> None:
     await job.step("charge", charge)
@@ -52,8 +59,8 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
-async def run_one(db: Database, kind: str) -> None:
-    """Run one job in the slots of a worker, to its success."""
+async def run_one(db: Database, kind: str, event="done") -> None:
+    """Run one job in the slots of a worker."""
     holder, board, sink = Holder(db), Scoreboard.create(8), Returned()
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
     slots = Executor(
@@ -75,11 +82,19 @@ async def run_one(db: Database, kind: str) -> None:
     finally:
         await link.close()
         board.close()
-    assert sink.events() == [(job_id, "done")]
+    assert sink.events() == [(job_id, event)]
 
 
 async def test_what_a_run_has_made_for_its_steps_is_freed_at_its_success(db: Database) -> None:
     await run_one(db, "freed.watched")
+    await wait_until_async(lambda: seen[0]() is None)
+
+
+@pytest.mark.parametrize("event", ["waiting", "done"])
+async def test_a_run_with_a_wait_is_freed_too(db, event):
+    if event == "done":
+        signal(db.connect(), "approval")
+    await run_one(db, "freed.waiting", event)
     await wait_until_async(lambda: seen[0]() is None)
 
 

@@ -175,6 +175,16 @@ class Conductor:
         tree = self.tree
         return self.task is None and self.loaded and self.halted is None and not tree.timers and tree.alone
 
+    def let_go(self) -> bool:
+        """Cut the cycles of references that lead through this, unless something is still under way."""
+        if self.task is not None or not self.loaded or self.tree.timers or not self.tree.alone:
+            return False
+        if self.halted is not None:
+            self.halted.__traceback__ = self.halted.__context__ = None
+        for part in ("progress", "replay"):
+            vars(self).pop(part, None)
+        return True
+
     def at_once(self, call: Call) -> bool:
         """Deliver *call* or let it begin, if that needs no order and no statement. Otherwise `ask` for it."""
         if not self.quiet or call.receiver is not self.tree.root or self.must_stop() or self.running:
@@ -268,6 +278,11 @@ class Conductor:
             for call in calls:
                 self.cancel(call)
             raise
+        finally:
+            if receiver.call is None and self.tree.alone:  # the future refers to the call, and its error to this frame
+                for call in calls:
+                    call.future = None
+            del future
 
     async def give_up(self, call: Call) -> None:
         """Do what `cancel` does, for a caller that may be in a thread."""

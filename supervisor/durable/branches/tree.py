@@ -250,7 +250,7 @@ def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, 
     sent: Any = None
     while True:
         tree.moves += 1
-        branch.awaits = None
+        awaits = branch.awaits = None
         try:
             awaits = branch.awaits = go_on(sent)
         except StopIteration as end:

@@ -105,6 +105,8 @@ class _Tasks:
 
     def __init__(self, before: Callable[..., Any] | None) -> None:
         self._before = before
+        self.only_for_branches = before is None
+        """The worker then makes the task of a job without it."""
 
     def construct(self, coro: Any, *, loop: asyncio.AbstractEventLoop, **options: Any) -> asyncio.Future[Any]:
         """The same, with the parameters of `asyncio.Task`."""
